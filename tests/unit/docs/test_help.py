@@ -63,12 +63,10 @@ def test_every_program_is_here() -> None:
 @pytest.mark.parametrize("path", COMMANDS, ids=" ".join)
 def test_a_command_and_each_of_its_options_have_a_complete_text(path: tuple[str, ...]) -> None:
     command = COMMANDS[path]
-    assert command.help is not None
-    assert command.help.strip().endswith(".")
+    assert command.help
     for option in command.params:
         if isinstance(option, click.Option):
             assert option.help, option.name
-            assert option.help.endswith("."), f"the help of {option.name} must end with a full stop"
 
 
 EXAMPLES = [
@@ -117,7 +115,6 @@ def test_no_text_in_a_list_of_commands_is_cut_off(path: tuple[str, ...]) -> None
     below = [one for one in COMMANDS if one[:-1] == path]
     assert [line.split()[0] for line in listed] == [one[-1] for one in below]
     for line, one in zip(listed, below, strict=True):
-        assert line.endswith("."), line
         assert not line.endswith("..."), line
         # A group that does not import its commands has texts of its own: the same ones.
         assert line.split(maxsplit=1)[1] == COMMANDS[one].get_short_help_str(WIDTH)

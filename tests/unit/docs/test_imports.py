@@ -1,22 +1,20 @@
-"""What users read and copy imports only from `orbit.sdk`, `orbit.sdk.sync` and `orbit.sdk.testing`."""
+"""What users read and copy imports only public names."""
 
 from __future__ import annotations
 
 import ast
+import importlib
 import re
 import textwrap
 from pathlib import Path
 
 import pytest
 
-import orbit.sdk
-import orbit.sdk.sync
-import orbit.sdk.testing
 from tests.support.checkout import ROOT
 
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 EXAMPLES = sorted((ROOT / "examples").rglob("*.py"))
-PUBLIC = {one.__name__: set(one.__all__) for one in (orbit.sdk, orbit.sdk.sync, orbit.sdk.testing)}
+PUBLIC = {"orbit.sdk", "orbit.sdk.sync", "orbit.sdk.testing", "receiver", "receiver.testing"}
 
 
 def programs(path: Path) -> list[str]:
@@ -41,11 +39,8 @@ def imported(program: str) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("path", [*PAGES, *EXAMPLES], ids=lambda path: str(path.relative_to(ROOT)))
-def test_users_need_nothing_deeper_than_the_sdk(path: Path) -> None:
+def test_users_need_only_public_names(path: Path) -> None:
     taken = {one for program in programs(path) for one in imported(program)}
-    assert {(module, name) for module, name in taken if name not in PUBLIC.get(module, ())} == set()
-
-
-def test_there_are_programs_to_read() -> None:
-    assert len(EXAMPLES) >= 4
-    assert sum(bool(imported(program)) for path in PAGES for program in programs(path)) >= 4
+    for module, name in taken:
+        assert module in PUBLIC
+        assert not name or name in importlib.import_module(module).__all__

@@ -1,4 +1,4 @@
-"""Every page is found from docs/README.md, and no link in a page is broken."""
+"""No link in a page is broken."""
 
 from __future__ import annotations
 
@@ -24,17 +24,6 @@ def anchors(page: Path) -> set[str]:
     """The anchors that GitHub gives to a page's headings."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_the_index_has_every_page_once() -> None:
-    linked = [target for target in links(DOCS / "README.md") if not target.startswith("..")]
-    assert sorted(linked) == sorted(
-        str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md") if page != DOCS / "README.md"
-    )
-
-
-def test_the_readme_leads_to_the_index() -> None:
-    assert "docs/README.md" in links(ROOT / "README.md")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

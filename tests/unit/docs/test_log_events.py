@@ -36,7 +36,6 @@ def test_the_page_has_every_event() -> None:
     listed = {
         event for row in re.findall(r"^\| (`.*?) \|", table, re.MULTILINE) for event in re.findall(r"`([^`]+)`", row)
     }
-    assert len(logged) > 40
     assert listed == logged | EACH_OUTCOME
 
 

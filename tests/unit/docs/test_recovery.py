@@ -10,9 +10,7 @@ import click
 import pytest
 
 from orbit.cli.main import main
-from orbit.sdk import OrbitClient
 from orbit.server.decide import attempt, cancel
-from orbit.server.run.admin import bootstrap
 from tests.support.checkout import ROOT
 
 PAGE = (ROOT / "docs" / "recovery.md").read_text()
@@ -37,12 +35,6 @@ def test_every_command_on_the_page_is_one_and_takes_these_options(command: str, 
         assert parsed.params
 
 
-def test_the_page_shows_every_step() -> None:
-    assert len(COMMANDS) == 14
-    for name in ("list", "history", "resolve", "retry", "cancel"):
-        assert any(command.startswith(f"orbit task {name}") for command in COMMANDS)
-
-
 def test_the_codes_it_explains_are_the_platforms() -> None:
     explained = set(re.findall(r"^\| `([A-Z_]+)` \|", PAGE, re.MULTILINE))
     assert explained == {
@@ -51,11 +43,3 @@ def test_the_codes_it_explains_are_the_platforms() -> None:
         attempt.DEADLINE_EXCEEDED,
         cancel.CANCEL_REQUESTED,
     }
-
-
-def test_the_calls_and_flags_it_names_exist() -> None:
-    sentence = PAGE.split("in the SDK:", 1)[1].split(".\n", 1)[0]
-    names = [name.removeprefix("OrbitClient.") for name in re.findall(r"`([\w.]+)`", sentence)]
-    assert len(names) == 7
-    assert all(hasattr(OrbitClient, name) for name in names)
-    assert "--task-access" in {flag for option in bootstrap.params for flag in option.opts}

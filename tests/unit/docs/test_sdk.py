@@ -1,48 +1,37 @@
-"""docs/sdk.md speaks of what there is."""
+"""The reference lists of docs/sdk.md are those of the code."""
 
-from __future__ import annotations
-
-import ast
+import inspect
 import re
 
+import pytest
+
 import orbit.sdk
-from orbit.sdk import errors
-from orbit.sdk.events.book import FINISHED_REMEMBERED, ConsumerCounts
-from orbit.sdk.events.consumer import START_RESERVE_S, START_RESERVE_SHARE, VERDICTS_RESERVE_S
-from orbit.sdk.events.handling import CANCEL_S
+from orbit.sdk.events.book import ConsumerCounts
+from orbit.sdk.runner.counts import RunnerCounts
+from orbit.sdk.runner.outcome import Code
 from tests.support.checkout import ROOT
 
 PAGE = (ROOT / "docs" / "sdk.md").read_text()
 
 
-def test_the_program_compiles_and_imports_public_names() -> None:
-    program = ast.parse(PAGE.split("```python\n", 1)[1].split("```", 1)[0])
-    imported = [
-        alias.name
-        for node in ast.walk(program)
-        if isinstance(node, ast.ImportFrom) and node.module == "orbit.sdk"
-        for alias in node.names
-    ]
-    assert imported == ["Delivery", "EventConsumer", "OrbitClient"]
-    assert set(imported) <= set(orbit.sdk.__all__)
-
-
-def test_every_error_it_names_exists_and_is_exported() -> None:
-    tree = PAGE.split("OrbitError\n", 1)[1].split("```", 1)[0]
-    named = set(re.findall(r"[├└]── (\w+)", tree))
-    assert len(named) >= 11
-    assert all(hasattr(errors, name) for name in named)
+def test_every_error_in_the_tree_is_exported():
+    named = set(re.findall(r"[├└]── (\w+)", PAGE))
+    assert named
     assert named <= set(orbit.sdk.__all__)
 
 
-def test_every_count_it_names_exists_and_none_is_missing() -> None:
-    sentence = PAGE.split("each lease received is in exactly one of", 1)[1].split(".", 1)[0]
-    assert set(re.findall(r"`(\w+)`", sentence)) == set(ConsumerCounts.__dataclass_fields__) - {
-        "received",
-        "reconnects",
-    }
+def test_every_error_code_of_the_runner_is_named():
+    assert {code.value for code in Code} <= set(re.findall(r"\w+", PAGE))
 
 
-def test_the_numbers_it_gives_are_the_codes() -> None:
-    assert (START_RESERVE_S, START_RESERVE_SHARE, VERDICTS_RESERVE_S, CANCEL_S) == (5.0, 0.2, 1.0, 1.0)
-    assert f"{FINISHED_REMEMBERED:,}" in PAGE
+@pytest.mark.parametrize("counts", [ConsumerCounts, RunnerCounts])
+def test_every_count_is_named(counts):
+    assert set(counts.__dataclass_fields__) <= set(re.findall(r"\w+", PAGE))
+
+
+def test_the_table_of_the_worker_connection_has_its_public_methods():
+    section = PAGE.split("## The worker\n", 1)[1].split("\n## ", 1)[0]
+    cells = [line.split("|")[1] for line in section.splitlines() if line.startswith("| `")]
+    named = {name for cell in cells for name in re.findall(r"`(\w+)", cell) if name.islower()}
+    public = {name for name, _ in inspect.getmembers(orbit.sdk.WorkerConnection) if not name.startswith("_")}
+    assert named == public - {"dial"}

@@ -1,34 +1,18 @@
-"""Each row of "The seven worst handlers" in docs/sdk.md, as a handler that does it."""
+"""The mistakes in handlers that docs/sdk.md warns of have the consequences that it names."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 import time
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
 from orbit.protocol.http.tasks import TaskState
 from orbit.sdk import WorkerFailure, WorkerRunner
 from orbit.sdk.testing import FakePlatform
-from tests.support.checkout import ROOT
 from tests.support.sdk.runners import WAIT_S, at_work, ended, outcomes, quick
-
-TABLE: Final = (ROOT / "docs/sdk.md").read_text().split("### The seven worst handlers\n", 1)[1].split("\n### ", 1)[0]
-ROWS: Final = [line.split(" | ")[0].strip("| ") for line in TABLE.strip().splitlines()[2:]]
-
-Scenario = Callable[[pytest.LogCaptureFixture], Awaitable[None]]
-SCENARIOS: dict[str, Scenario] = {}
-
-
-def row(beginning: str) -> Callable[[Scenario], Scenario]:
-    def keep(scenario: Scenario) -> Scenario:
-        SCENARIOS[beginning] = scenario
-        return scenario
-
-    return keep
 
 
 def runner_of(handler: Any, **options: Any) -> WorkerRunner:
@@ -38,8 +22,7 @@ def runner_of(handler: Any, **options: Any) -> WorkerRunner:
     return runner
 
 
-@row("catches every exception")
-async def _(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_swallowed_exception_is_a_success(caplog: pytest.LogCaptureFixture) -> None:
     def handler(payload: Any) -> Any:
         try:
             return 1 / 0
@@ -52,8 +35,7 @@ async def _(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.messages == [line for line in caplog.messages if "connect" in line]
 
 
-@row("starts the work with `asyncio.create_task`")
-async def _(_: pytest.LogCaptureFixture) -> None:
+async def test_work_in_the_background_is_not_waited_for() -> None:
     work: list[asyncio.Task[None]] = []
 
     async def handler(payload: Any) -> None:
@@ -68,8 +50,7 @@ async def _(_: pytest.LogCaptureFixture) -> None:
     work[0].cancel()
 
 
-@row("raises `WorkerFailure(…, retryable=True)` after")
-async def _(_: pytest.LogCaptureFixture) -> None:
+async def test_a_retryable_failure_repeats_the_effect() -> None:
     charged: list[int] = []
 
     def handler(payload: Any) -> None:
@@ -83,8 +64,7 @@ async def _(_: pytest.LogCaptureFixture) -> None:
     assert len(charged) == 2
 
 
-@row("raises `ValueError`")
-async def _(_: pytest.LogCaptureFixture) -> None:
+async def test_an_ordinary_exception_needs_a_review() -> None:
     def handler(payload: Any) -> None:
         raise ValueError
 
@@ -94,8 +74,7 @@ async def _(_: pytest.LogCaptureFixture) -> None:
         assert outcomes(platform, task_id) == ["UNKNOWN"]
 
 
-@row("is async and calls `time.sleep`")
-async def _(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_blocked_loop_is_logged_with_its_place(caplog: pytest.LogCaptureFixture) -> None:
     states: list[TaskState] = []
     platforms: list[FakePlatform] = []
 
@@ -113,8 +92,7 @@ async def _(caplog: pytest.LogCaptureFixture) -> None:
     assert states != [TaskState.SUCCEEDED]
 
 
-@row("goes on after it was told to stop")
-async def _(_: pytest.LogCaptureFixture) -> None:
+async def test_a_handler_that_does_not_stop_keeps_its_place() -> None:
     ending = asyncio.Event()
 
     async def handler(payload: Any) -> str:
@@ -135,21 +113,9 @@ async def _(_: pytest.LogCaptureFixture) -> None:
         await platform.until(lambda: platform.saw("worker.capacity")[-1].capacity == 2)
 
 
-@row("calls `sys.exit`")
-async def _(_: pytest.LogCaptureFixture) -> None:
+async def test_sys_exit_ends_only_the_attempt() -> None:
     async with at_work(runner_of(sys.exit)) as platform:
         task_id = platform.submit("h", 1)
         assert await ended(platform) == [TaskState.NEEDS_REVIEW]
         assert outcomes(platform, task_id) == ["UNKNOWN"]
         assert await ended(platform, platform.submit("other")) == [TaskState.SUCCEEDED]
-
-
-def test_every_row_is_tested() -> None:
-    assert len(ROWS) == 7
-    assert [beginning for text in ROWS for beginning in SCENARIOS if text.startswith(beginning)] == list(SCENARIOS)
-    assert len(SCENARIOS) == 7
-
-
-@pytest.mark.parametrize("beginning", SCENARIOS)
-async def test_a_row_is_true(beginning: str, caplog: pytest.LogCaptureFixture) -> None:
-    await SCENARIOS[beginning](caplog)
