@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,13 +19,14 @@ from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
-from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome
+from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.monitor import Monitor
 from receiver.outage import Outage
 from receiver.quarantine.keeper import keeping
 from receiver.quarantine.rows import Quarantine
-from receiver.startup import check_again, check_handler_tables, database_checks
+from receiver.recovery import recover
+from receiver.startup import check_handler_tables, database_checks
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -123,12 +124,7 @@ async def consume(
             consumer_name=settings.consumer_name,
         )
         try:
-            watch = outage.watch(
-                lambda: _check_again(probe, outage),
-                look=lambda: store.recorded(()),
-                pause=consumer.pause,
-                resume=consumer.resume,
-            )
+            watch = recover(outage, consumer, store, probe)
             async with systemd.watched(shutdown.drain):
                 await _run(consumer, watch, shutdown)
         finally:
@@ -202,34 +198,6 @@ async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: tup
     if names := await probe[1].other_names():
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
-
-
-async def _check_again(probe: tuple[Lane, Store], outage: Outage) -> None:
-    lane, store = probe
-    await check_again(lane)
-    await store.rehearse()
-    if not await store.prove_commit() and outage.in_doubt is not None:
-        # The outage began with the first events, so there is no row yet for a test COMMIT. Commit one of the events.
-        with suppress(EventRefused):
-            await store.apply(outage.in_doubt)
-    await _try_handler(store, outage)
-
-
-async def _try_handler(store: Store, outage: Outage) -> None:
-    """Apply the events for which the handler failed, until it succeeds for one. Raises HandlerFailed."""
-    failure: HandlerFailed | None = None
-    for event in list(outage.refused.values()):
-        try:
-            await store.apply(event)
-        except HandlerFailed as error:
-            failure = error
-        except EventRefused:
-            continue  # it conflicts with another event now, which says nothing about the handler
-        else:
-            outage.stored()
-            return
-    if failure is not None:
-        raise failure
 
 
 async def _run(consumer: EventConsumer, watch: Coroutine[Any, Any, Never], shutdown: Shutdown) -> None:

@@ -117,12 +117,25 @@ REPAIR_HANDLER: Final = "repair your handler; if you change its code, restart th
 
 
 class HandlerFailed(EventRefused):
-    """Your own function raised an exception, or one of its statements failed with `errno`. `line` is in your code."""
+    """Your own function raised an exception, or one of its statements failed with `errno`. `line` is in your code.
+
+    `reason` is a fixed text of ours. `error` is the original exception. It may have user data, so no message shows it.
+    """
 
     outcome = Outcome.HANDLER_FAILED
 
-    def __init__(self, event_id: str, exception: str, line: str, errno: int | None) -> None:
-        super().__init__(event_id, exception, line, errno)
+    def __init__(
+        self,
+        event_id: str,
+        exception: str,
+        line: str,
+        errno: int | None,
+        reason: str = "",
+        error: BaseException | None = None,
+    ) -> None:
+        super().__init__(event_id, exception, line, errno, reason)
+        self.reason = reason
+        self.error = error
         self.event_id = event_id
         self.exception = exception
         self.line = line
@@ -132,7 +145,8 @@ class HandlerFailed(EventRefused):
     def cause(self) -> str:
         """What went wrong, and where."""
         error = "" if self.errno is None else f" with MySQL error {self.errno}"
-        return f"{self.exception}{error} at {self.line}"
+        reason = f": {self.reason}" if self.reason else ""
+        return f"{self.exception}{error} at {self.line}{reason}"
 
     def __str__(self) -> str:
         return f"the handler failed for event {self.event_id}: {self.cause}"

@@ -10,10 +10,10 @@ import pytest
 
 from orbit.mysql.checks.server import Problem
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from receiver.consume import _try_handler
 from receiver.inbox.outcome import HandlerFailed, VersionConflict
 from receiver.inbox.policy import probe_delay
 from receiver.outage import LAST_TEST, REFUSALS, Outage
+from receiver.recovery import _try_handler
 from receiver.startup import DatabaseRefused
 from tests.support.wire.events import an_event
 
