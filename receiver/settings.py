@@ -11,6 +11,7 @@
 | ORBIT_QUEUE_ID                    | demo, consume | replaces the file's queue                                      |
 | ORBIT_SUBSCRIPTION_ID             | consume       | the subscription to consume                                    |
 | RECEIVER_HANDLER                  | consume       | your own function, see `receiver.handler`                      |
+| ORBIT_LOG_TRACEBACKS              | consume       | 1 logs the message and traceback of a failed handler           |
 | RECEIVER_HTTP, or --http          | consume       | where to answer for the monitoring; default: nowhere           |
 | RECEIVER_PAGE, or --page          | consume       | where to show the state in a browser; default: nowhere         |
 | RECEIVER_PAGE_TOKEN (or _FILE)    | consume       | the password for it; see `orbit.page.access`                   |
@@ -31,6 +32,7 @@ from orbit.protocol.json.values import parse_id, parse_name
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
+from orbit.sdk.usercode.exceptions import wants_details
 from receiver.handler import VARIABLE, OnResult, load_handler
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
@@ -89,6 +91,7 @@ def load(variables: Mapping[str, str]) -> Settings:
 def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
     """Read the settings of `consume`."""
     settings = load(variables)
+    wants_details(variables)
     return ConsumeSettings(
         dsn=settings.dsn,
         consumer_name=settings.consumer_name,
@@ -102,7 +105,8 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
 def wrong(variables: Mapping[str, str]) -> list[str]:
     """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
     found = []
-    for read in (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler):
+    readers = (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler, wants_details)
+    for read in readers:
         try:
             read(variables)
         except WRONG as error:

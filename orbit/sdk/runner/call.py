@@ -22,7 +22,7 @@ from orbit.sdk.runner.handlers import (
 )
 from orbit.sdk.runner.outcome import NOT_CALLED, REASONS, Broke, Code, Uncalled, Word, error_of, raised, returned
 from orbit.sdk.runner.threads import Threads
-from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
+from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, members
 from orbit.sdk.usercode.forks import leave_child
 from orbit.sdk.usercode.functions import close, is_awaitable, was_awaited
 from orbit.tracing import Span
@@ -153,13 +153,16 @@ class Call:
         word = raised(error, self._limits)
         if isinstance(word, Broke) and word.exception is not None:
             (first, *others) = members(error)
+            trace = details(error).get("traceback")
             _log.warning(
-                "handler %s: attempt %s raised %s at %s%s",
+                "handler %s: attempt %s raised %s at %s%s%s",
                 self._handler,
                 self._context.attempt_id,
                 word.exception,
                 line_of(error),
                 NO_CODE if is_a(first, WorkerFailure, WorkerCancelled) and not others else "",
+                # Indented, so that no line of a message looks like a record of the log.
+                "" if trace is None else f"\n{trace}".replace("\n", "\n    "),
             )
         elif isinstance(word, Broke) and word.code is not Code.HANDLER_CANCELLED:
             self._log_refusal(word)  # of the details of a failure

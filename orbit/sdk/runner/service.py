@@ -38,6 +38,7 @@ from orbit.sdk.runner.health import Health, Vitals
 from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.runner.link import Link
 from orbit.sdk.session.supervise import Timing
+from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.forks import separate_children
 from orbit.sdk.worker.connection import WorkerConnection, new_worker_registration
 
@@ -168,6 +169,7 @@ class WorkerRunner:
             raise RuntimeError("run() of a WorkerRunner can only be called once")
         if not self._handlers:
             raise InvalidConfiguration("register a handler before you start the runner")
+        wants_details()
         limits = self._limits or client.limits
         registration = new_worker_registration(
             client.credentials.queue_id,

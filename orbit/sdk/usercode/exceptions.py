@@ -1,15 +1,25 @@
 """Look at an exception without running any of its own code, and without its text, which may contain the payload.
 
 An exception's class can define `__str__`, `__class__` and every attribute, and each of them can raise. So this module
-only uses `type()` and the attributes of the built-in classes.
+only uses `type()` and the attributes of the built-in classes. Only `details` goes further, if the user asks for it.
 """
 
 from __future__ import annotations
 
+import os
 import sysconfig
 import traceback
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
+
+from orbit.runtime.settings import Environment, SettingsError
+from orbit.sdk.errors import InvalidConfiguration
+
+DETAILS_VARIABLE: Final = "ORBIT_LOG_TRACEBACKS"
+MESSAGE_MAX: Final = 2_000
+TRACEBACK_MAX: Final = 16_000
+"""How many characters `details` keeps."""
 
 CLASS_NAME_MAX: Final = 128
 """The maximum length of an exception's class name in logs and reports."""
@@ -58,6 +68,54 @@ def line_of(error: BaseException) -> str:
     lines = [f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)]
     own = [line for line in lines if not line.startswith(_LIBRARIES)]
     return (own or _installed(lines) or lines or ["an unknown line"])[-1]
+
+
+def wants_details(variables: Mapping[str, str] = os.environ) -> bool:
+    """Whether logs may have the text of exceptions. Call it at the start: a wrong value raises InvalidConfiguration."""
+    try:
+        value = Environment(variables).text(DETAILS_VARIABLE, "0").lower()
+    except SettingsError as error:
+        raise InvalidConfiguration(str(error)) from None
+    if value not in {"1", "true", "0", "false"}:
+        raise InvalidConfiguration(f"{DETAILS_VARIABLE}: must be 1, true, 0 or false")
+    return value in {"1", "true"}
+
+
+def details(error: BaseException) -> dict[str, str]:
+    """Return the log fields `error_message` and `traceback`, or none unless the process has ORBIT_LOG_TRACEBACKS=1.
+
+    This never raises. The traceback has no local variables, and its line ends are its only control characters.
+    """
+    try:
+        if not wants_details():
+            return {}
+    except InvalidConfiguration:  # changed since the start
+        return {}
+    message = _written(lambda: str(error), "<the exception cannot be turned into text>")
+    trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(
+        lambda: "".join(traceback.format_tb(_TRACEBACK.__get__(error))) + class_name(error), class_name(error)
+    )
+    # Each line has its own limit, so that a long message does not push the frames out.
+    lines = (_printable(line) for line in trace.rstrip("\n").split("\n"))
+    return {"error_message": _printable(message), "traceback": _shorten("\n".join(lines), TRACEBACK_MAX)}
+
+
+def _written(write: Callable[[], str], otherwise: str) -> str:
+    try:
+        return str.__str__(write())
+    except BaseException:  # noqa: BLE001 - the exception's own code may raise anything
+        return otherwise
+
+
+def _printable(line: str) -> str:
+    signs = (sign if sign.isprintable() else ascii(sign)[1:-1] for sign in _shorten(line, MESSAGE_MAX))
+    return _shorten("".join(signs), MESSAGE_MAX)
+
+
+def _shorten(text: str, most: int) -> str:
+    """Leave out the middle: a traceback begins with the cause and ends with the exception."""
+    half = (most - len("[...]")) // 2
+    return text if len(text) <= most else f"{text[:half]}[...]{text[-half:]}"
 
 
 def _installed(lines: list[str]) -> list[str]:

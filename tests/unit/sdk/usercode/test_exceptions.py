@@ -11,7 +11,7 @@ from typing import Any, Never
 
 import pytest
 
-from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
+from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX, class_name, details, is_a, line_of, members
 
 HERE = __file__
 
@@ -80,3 +80,23 @@ def test_groups_in_groups_have_one_list_of_members() -> None:
     first, second, third = ValueError(), KeyError(), SystemExit()
     inner = BaseExceptionGroup("x", [second, third])
     assert members(BaseExceptionGroup("x", [first, inner])) == [first, second, third]
+
+
+class Mute(Exception):
+    def __str__(self) -> Never:
+        raise SystemExit
+
+
+def test_details_are_opt_in_bounded_and_printable(monkeypatch: pytest.MonkeyPatch) -> None:
+    for raised in (Liar(), Mute(), ValueError("\x1b\ud800" * 50_000), ValueError("a\n" * 50_000)):
+        error = caught(raise_it, raised)
+        for off in ("", "0", "false", "wrong"):
+            monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", off)
+            assert details(error) == {}
+        monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")
+        message, trace = details(error).values()
+        assert "in raise_it" in trace
+        assert len(message) <= MESSAGE_MAX
+        assert len(trace) <= TRACEBACK_MAX
+        assert (message + trace.replace("\n", "")).isprintable()
+    assert details(KeyError("total"))["error_message"] == "'total'"
