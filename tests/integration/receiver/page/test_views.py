@@ -235,6 +235,10 @@ async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, ap
     )
     async with scene.served() as url, watched(chromium, viewport={"width": 960, "height": 900}) as browser:
         await browser.open(url)
+        text = await browser.text()
+        assert FAILURE in text
+        assert f"orbit sub grant-expired {scene.settings.subscription_id}" in text
+        assert await browser.overflow() == 0
         await browser.keep("receiver-page")
 
 

@@ -97,9 +97,14 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
     expire(platform_dsn, subscription_id, 2)
     async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 635}) as browser:
         await browser.open(url)
+        assert "orders" in await browser.text()
+        assert await browser.overflow() == 0
         await browser.keep("platform-page")
         await browser.page.set_viewport_size({"width": 960, "height": 760})
         await browser.open(f"{url}/find?id={task_id}")
+        text = await browser.text()
+        assert "invoice.send" in text
+        assert f"orbit task resolve {task_id}" in text
         await browser.keep("task-page")
 
 
