@@ -1,8 +1,7 @@
 """Check a task's result and return its canonical text.
 
 The limits are part of the protocol and cannot be configured. A result may have fewer nested levels than a frame,
-because it is sent inside frames: first in a report, and later in an event in a delivery. Sources: seeds worker-contract
-("Schema and runtime") and worker-sdk section 5.
+because it is sent inside frames: first in a report, and later in an event in a delivery.
 """
 
 from __future__ import annotations

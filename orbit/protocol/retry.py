@@ -11,7 +11,6 @@ def retry_delay_ms(attempt_count: int, *, initial_delay_ms: int, max_delay_ms: i
     A maximum doubles with each attempt, from `initial_delay_ms` up to `max_delay_ms`. The delay is between half of it
     and all of it. The attempt's id determines the exact value, so different tasks get different delays, but the same
     attempt always gets the same one. The exponent is limited first, so that a large count cannot create a huge number.
-    Source: seed safe-retry section 3.
     """
     doublings = attempt_count - 1
     base = max_delay_ms

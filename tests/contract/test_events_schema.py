@@ -1,7 +1,7 @@
 """The published schema of pulse.events.v1 and the code give one verdict on every frame and every event.
 
 The corpus is made from the schema; every keyword of it is violated at least once. One difference is meant: some rules
-show in bytes only. Those cases are listed by hand below.
+show in bytes only. Those cases are listed one by one below.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The published schema of pulse.worker.v1 and the code give one verdict on every frame.
 
 The corpus is made from the schema; every keyword of it is violated at least once. Two differences are meant, and each
-is listed by hand. Some rules show in bytes only. And some relate two members, which a schema cannot: those are in
+is listed here. Some rules show in bytes only. And some relate two members, which a schema cannot: those are in
 `breaks_a_relation`.
 """
 
@@ -47,7 +47,7 @@ CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("worker.schema.json"))
 DIRECTIONS = (CLIENT, SERVER)
 GREETING_ID, FIRST_ID, PENDING_ID = ident(0xD0), ident(0xD1), ident(0xD2)
 
-# Seed worker-contract, the table of entries.
+# The definitions that the schema must publish.
 ENTRIES = {
     CLIENT: ("helloFrame", "capacityFrame", "resumeFrame", "startFrame", "renewFrame", "finishFrame"),
     SERVER: ("welcomeFrame", "assignmentFrame", "cancellationFrame", "ackFrame", "errorFrame"),
@@ -242,7 +242,7 @@ def test_every_frame_is_an_entry_of_its_own(direction: str) -> None:
             assert taken_by == [name]
 
 
-# --- The seed's cases --------------------------------------------------------
+# --- Required cases ----------------------------------------------------------
 
 
 def frame_of(entry: str, **body: Any) -> dict[str, Any]:

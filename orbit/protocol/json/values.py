@@ -1,7 +1,7 @@
 """Values in messages: identifiers, decimal counters, UTC times, names and secrets.
 
 Each `parse_` function gets an untrusted value and its path. It returns the value, or raises `InvalidValue(path,
-reason)`. Sources: seed worker-contract ("fields and compatibility"), result-inbox 4.
+reason)`.
 """
 
 from __future__ import annotations

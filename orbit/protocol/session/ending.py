@@ -111,7 +111,7 @@ class SessionEnd:
         return Kind.FATAL if pending.type == self.vocabulary.hello else Kind.REFUSAL
 
     def _sequence_fault(self, body: Any) -> tuple[ErrorCode, str] | None:
-        """Return why a capacity is not allowed after the last one, or None (seed worker-sdk section 3).
+        """Return why a capacity is not allowed after the last one, or None.
 
         The last one is the newest that was not refused. The sequence of a refused capacity can be used again or
         skipped.

@@ -4,7 +4,7 @@
 
 A client's frame has a body, and never `reply_to` or `error`, not even as an empty value or null. A server's frame has a
 body, or an error if its type is "error". `machine` checks the types, and which of them have `session_id` and
-`reply_to`. Source: seed worker-contract.
+`reply_to`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
 
 The dataclasses in the `Vocabulary` check the bodies, so a subprotocol is only data. Other parts are responsible for
 leases, receipts and drain (the database), timers and queues (the channel), and reconnecting (the supervisor). Each
-session is for one connection. Source: seeds worker-contract and worker-sdk.
+session is for one connection.
 """
 
 from __future__ import annotations

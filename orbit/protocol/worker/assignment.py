@@ -1,4 +1,4 @@
-"""The pushes of `pulse.worker.v1`: assignments and cancellations. Sources: seeds worker-contract and worker-sdk."""
+"""The pushes of `pulse.worker.v1`: assignments and cancellations."""
 
 from __future__ import annotations
 

@@ -2,8 +2,7 @@
 
 An attempt begins when a worker gets a task. Only a worker with the proof (ids, epoch and secret) can send requests
 about it, and the lease shows whether they still count. A receipt describes the past: what was recorded when a message
-first arrived. A lease describes the present. So an old receipt never gives permission to continue. Sources: seeds
-worker-contract, worker-sdk, safe-retry.
+first arrived. A lease describes the present. So an old receipt never gives permission to continue.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ class Disposition(StrEnum):
 
 
 class Decision(StrEnum):
-    """Why a task is tried again or not after an attempt that did not succeed (seed safe-retry section 3)."""
+    """Why a task is tried again or not after an attempt that did not succeed."""
 
     RETRYABLE_FAILURE = "RETRYABLE_FAILURE"
     IDEMPOTENT_UNKNOWN = "IDEMPOTENT_UNKNOWN"

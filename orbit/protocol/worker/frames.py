@@ -13,7 +13,6 @@
 
 `parse` reads an untrusted body and raises `InvalidValue` with the path of the wrong member. `to_body` returns the form
 for the wire. Unknown members are refused unless `lenient` is true. The SDK sets it, because the server may be newer.
-Sources: seeds worker-contract and worker-sdk.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Handlers of a worker: how they are registered and called, and how they report their outcome.
 
 A handler returns its result. It raises WorkerFailure if the work has certainly failed, or WorkerCancelled if it has
-stopped after a request to cancel. After any other end, the effect is unknown and reported as UNKNOWN. Sources: seeds
-safe-retry section 4 and worker-sdk section 5.
+stopped after a request to cancel. After any other end, the effect is unknown and reported as UNKNOWN.
 """
 
 from __future__ import annotations

@@ -12,8 +12,7 @@
 | was never called                          | FAILED: nothing was done             | the same       |
 
 An UNKNOWN report has an error code. Its result has the evidence: an explanation, the class of the exception, and what
-the handler reported too late. It never has the exception's text, because that may contain the payload. Sources: seeds
-safe-retry sections 2 and 4, worker-sdk section 5.
+the handler reported too late. It never has the exception's text, because that may contain the payload.
 """
 
 from __future__ import annotations

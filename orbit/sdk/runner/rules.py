@@ -6,7 +6,6 @@ The states of one attempt:
         │            │ └───── not called ────▲  │         ▲
         └────────────┴──── dropped ──────────┼──┼─────────┤
                                              └──┘ replaced report, late evidence
-Sources: seeds worker-sdk sections 4 to 6 and safe-retry section 1.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
     raise SystemExit(runner.main())
 
 `handlers` defines handlers, `pipeline` has the steps of one attempt, and `link` has the connection. This module starts
-and stops them. Sources: seeds safe-retry sections 3 to 5 and worker-sdk.
+and stops them.
 """
 
 from __future__ import annotations

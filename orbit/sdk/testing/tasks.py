@@ -1,6 +1,6 @@
 """The tasks of a platform in memory: how the end of an attempt changes its task, as far as a worker can see it.
 
-The rules are those of seed safe-retry section 2, without waits between attempts.
+The rules are those of `orbit.server.decide.attempt`, without waits between attempts.
 """
 
 from __future__ import annotations

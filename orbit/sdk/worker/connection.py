@@ -2,7 +2,6 @@
 
 The caller runs the handlers, renews the leases and reconnects. This module guarantees that each request is sent at most
 once, that an unknown outcome is reported as unknown, and that memory stays limited.
-Sources: seed worker-sdk sections 2 to 6, seed worker-contract.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The lease of an attempt, and the deadline until which its handler may run.
 
 Only `confirmed` sets an execution deadline, and the connection calls it only for answers to its own requests. A lease
-that was constructed, copied with `dataclasses.replace` or read from JSON has no deadline. Source: seed worker-sdk
-section 4.
+that was constructed, copied with `dataclasses.replace` or read from JSON has no deadline.
 """
 
 from __future__ import annotations

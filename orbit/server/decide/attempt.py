@@ -1,6 +1,6 @@
 """Decide how the end of an attempt changes its task. No SQL, no clock.
 
-This is the table of seed safe-retry section 2. Two facts are important. `effect_uncertain` means that an earlier
+Two facts are important. `effect_uncertain` means that an earlier
 attempt may have had an unknown effect; only a success that counts, or a person, removes this mark. A stored request to
 cancel prevents all later attempts.
 

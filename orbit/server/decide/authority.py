@@ -1,7 +1,7 @@
 """Decide whether an attempt may start, continue or report, and until when. No SQL, no clock.
 
 An attempt is active if it is the newest one of its task, has not ended, and its lease has not expired. To start, there
-must also be no request to cancel, and it must be before the deadline and the latest start (seed safe-retry section 3).
+must also be no request to cancel, and it must be before the deadline and the latest start.
 To renew or report, an active lease is enough, even after a request to cancel.
 
 A lease never lasts longer than the task's deadline or the attempt's timeout. Before the start, it also ends at the

@@ -12,7 +12,7 @@
 A task that is not running ends at once. But if the effect of an attempt is unknown, the task needs review by a person.
 A stored request does not change the state, so it has no version and no event. It is visible as `cancel_requested_at`,
 the worker is notified, and there are no further attempts. Only a report of the worker makes a running task CANCELLED
-(`decide.attempt`). Repeating the request never changes anything. Source: seed safe-retry sections 2 and 3.
+(`decide.attempt`). Repeating the request never changes anything.
 """
 
 from __future__ import annotations

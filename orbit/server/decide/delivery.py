@@ -22,8 +22,6 @@ If a consumer disappears, all its deliveries lose an attempt, because nobody kno
 event that kills every consumer would also use up the attempts of the events around it. To prevent this, a delivery
 counts as **lost** if it has used `SHARED_ATTEMPTS` and its last lease ended without any report. A consumer gets only
 one lost delivery at a time. From then on, only the event that is the cause loses attempts.
-
-Sources: seed result-inbox, sections 3 and 5; design, section 5.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ def freeze(
     """Return the event for one change as canonical JSON text, without members that do not apply.
 
     `effect_uncertain` and `attempt_count` are the values after the change. The event has the counts and the decision
-    (seed safe-retry section 3) only if the change belongs to an attempt or decides about another one.
+    only if the change belongs to an attempt or decides about another one.
     """
     event: dict[str, strict.Value] = {
         "event_id": event_id,

@@ -8,7 +8,6 @@
 | WAITING, LEASED, RUNNING | refused                          | refused                  |
 
 A retry does not change the old task. A resolution removes `effect_uncertain`, because it says what the effect was.
-Source: seed safe-retry section 2.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ TRANSITIONS: Final[Mapping[tuple[TaskState | None, Action], Change]] = MappingPr
 """All changes before the end of an attempt. None means that the task does not exist yet."""
 
 COMPLETED: Final = frozenset({TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED})
-"""The final states. NEEDS_REVIEW is not final, because it waits for a person (seed safe-retry 3)."""
+"""The final states. NEEDS_REVIEW is not final, because it waits for a person."""
 
 
 def submit() -> Change:

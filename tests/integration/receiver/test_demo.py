@@ -163,7 +163,7 @@ async def test_a_demo_without_tables_fails_before_it_makes_anything(
 async def test_a_demo_has_20_s_and_its_consumer_5_s_to_stop(
     variables: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The limits of seed result-inbox. What happens at the end of the 20 s is the next test's matter."""
+    """The demo has 20 s in all. What happens at the end of the 20 s is the next test's matter."""
     waits: list[float | None] = []
     stops: list[float] = []
     wait, stop = asyncio.wait, EventConsumer.stop

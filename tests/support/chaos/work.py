@@ -98,7 +98,7 @@ async def persist(call: Any) -> Any:
 
 
 def expected(found: Task, attempts: list[AttemptRecord]) -> TaskState:
-    """What the seed's table makes of these attempts, written out by hand."""
+    """What the rules of retry make of these attempts, independent of the code under test."""
     uncertain, state = False, TaskState.WAITING
     safe = found.recovery_safety is RecoverySafety.IDEMPOTENT
     for number, attempt in enumerate(attempts, 1):

@@ -268,7 +268,7 @@ class SchemaCorpus:
         aliases = {spelling(name) for name in node["properties"] for spelling in (str.upper, str.title)}
         more: dict[str, list[Any]] = {**self._known_members, **{alias: ["x"] for alias in sorted(aliases)}}
         more |= {"undeclared": [None], "": [{}]}
-        # Empty and null forms of members that only answers have (seed worker-contract).
+        # Empty and null forms of members that only answers have.
         more["reply_to"] = [*more.get("reply_to", []), ""]
         more["error"] = [*more.get("error", []), None]
         return [

@@ -47,7 +47,7 @@ class Stopped:
 
 
 async def test_a_signal_gives_the_handlers_ten_seconds_less_what_closing_takes() -> None:
-    """Seed result-inbox: 10 s from the first signal to the end of the process."""
+    """At most 10 s from the first signal to the end of the process."""
     consumer, shutdown = Stopped(), Shutdown()
     shutdown.request(signal.SIGTERM)
 

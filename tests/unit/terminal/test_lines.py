@@ -1,4 +1,4 @@
-"""What a line of a command holds: expected lines written by hand."""
+"""What a line of a command holds: expected lines independent of the code under test."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Within an instance, a message id always has the same content, even for different attempts. Only look for a receipt while
 the attempt's row is locked, because this lock puts the messages of one attempt in order. Messages of different attempts
 have no such order. If a faulty client sends two of them with the same id, the primary key of the receipts only accepts
-one. Source: seed safe-retry section 6.
+one.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Each command needs the attempt's secret. Its receipt is stored by message id, in the same transaction as its changes.
 The lock of the attempt's row puts the messages of one attempt in order. So a search for receipts under this lock finds
 all of them. The same message with the same content always gets the first receipt, together with the current lease. A
-receipt only describes the past and gives no permission. Source: seed safe-retry section 6.
+receipt only describes the past and gives no permission.
 
 In a group of several commands, attempts that another transaction has locked are skipped. Commands that need additional
 statements are skipped too. All of these run again alone (ALONE). So no command waits for the lock of another one.

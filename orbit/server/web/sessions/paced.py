@@ -1,6 +1,6 @@
 """Pushes assignments no faster than the worker reads them.
 
-The SDK keeps a few unread assignments, and ends the connection if there are more (seed worker-sdk, limits). A worker
+The SDK keeps a few unread assignments, and ends the connection if there are more. A worker
 has certainly read an assignment when it asks to start the attempt. So the others wait here until it does.
 
 They are sent even if the worker has announced a smaller capacity or a drain meanwhile. They belong to it, and without a

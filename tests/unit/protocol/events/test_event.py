@@ -21,7 +21,7 @@ QUEUE = "a" * 32
 TASK = "b" * 32
 ATTEMPT = "c" * 32
 
-# Written by hand; the digest is sha256sum's.
+# Independent of the code under test; the digest is sha256sum's.
 GOLDEN_RECEIVED = """
 { "task_version" : "7", "state": "CANCELLED", "event_type": "task.cancelled",
   "event_id": "0123456789abcdef0123456789abcdef", "queue_id": "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",

@@ -1,4 +1,4 @@
-"""What follows which failure: the whole table, written by hand."""
+"""What follows which failure: the whole table, independent of the code under test."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def called(function: Any, payload: bytes = b'{"text":"a"}') -> tuple[Any, ...]:
     return registered.arguments(strict.parse(payload, max_bytes=10_000), CONTEXT)
 
 
-def plain(payload): ...  # type: ignore[no-untyped-def]  # noqa: ANN001 - a handler without annotations
+def plain(payload): ...  # type: ignore[no-untyped-def]
 
 
 def any_json(payload: Any) -> None: ...
@@ -106,7 +106,7 @@ def test_a_payload_of_another_type_says_where_and_nothing_of_the_content(
 
 
 def with_context(payload: Text, context: TaskContext) -> None: ...
-def with_any_second(payload: Any, second) -> None: ...  # type: ignore[no-untyped-def]  # noqa: ANN001 - as above
+def with_any_second(payload: Any, second) -> None: ...  # type: ignore[no-untyped-def]
 def with_default_context(payload: Any, context: TaskContext | None = None) -> None: ...
 def with_a_setting(payload: Any, retries: int = 3) -> None: ...
 def with_keyword(payload: Any, *, retries: int = 3) -> None: ...
@@ -199,16 +199,15 @@ def test_concurrency_has_its_range(concurrency: int) -> None:
         WorkerRunner(concurrency=concurrency)
 
 
-def test_mypy_refuses_what_is_no_handler() -> None:
-    """The checks are mypy's: with strict settings an `ignore` that is not needed is an error, too."""
+def test_the_decorator_refuses_what_is_no_handler() -> None:
     runner = WorkerRunner()
     decorate = runner.handler("typed", version="v1", payload_version="v1")
     with pytest.raises(InvalidConfiguration):
-        decorate(three)  # type: ignore[type-var]  # three arguments
+        decorate(three)  # three arguments
     with pytest.raises(InvalidConfiguration):
-        decorate(nothing)  # type: ignore[type-var]  # none
+        decorate(nothing)  # none
     with pytest.raises(InvalidConfiguration):
-        decorate(other_second)  # type: ignore[type-var]  # the second one is no context
+        decorate(other_second)  # the second one is no context
 
 
 def test_the_flag_remembers_a_cancel_request_under_a_later_reason() -> None:

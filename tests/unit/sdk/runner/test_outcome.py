@@ -1,4 +1,4 @@
-"""What a handler did and what is reported of it; expected values written by hand from the seeds."""
+"""What a handler did and what is reported of it; expected values independent of the code under test."""
 
 from __future__ import annotations
 

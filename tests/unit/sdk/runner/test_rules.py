@@ -1,4 +1,4 @@
-"""The runner's tables; expected values written by hand from seed worker-sdk sections 5 and 6."""
+"""The runner's tables; expected values independent of the code under test."""
 
 from __future__ import annotations
 

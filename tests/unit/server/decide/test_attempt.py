@@ -1,4 +1,4 @@
-"""The decision table of seed safe-retry, section 2: every cell, both policies, written down by hand."""
+"""How an attempt ends: every cell, both policies, independent of the code under test."""
 
 from __future__ import annotations
 

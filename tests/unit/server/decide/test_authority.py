@@ -139,7 +139,7 @@ def test_a_claim_holds_no_longer_than_the_task_may_start(deadline: int, latest: 
 
 
 def test_dispatch_goes_by_priority_and_age_then_due_time_then_id() -> None:
-    # (name, priority, waited in seconds), in the order they must have; by hand: min(9, priority + waited // 30).
+    # (name, priority, waited in seconds), in the order they must have; rank: min(9, priority + waited // 30).
     wanted = [
         ("starved", 0, 1000),  # 9, and the oldest of these
         ("urgent", 9, 500),  # 9 and not 25

@@ -1,4 +1,7 @@
-"""What a wish to cancel does to a task: every state, with certain and with uncertain effects, written down by hand."""
+"""What a wish to cancel does to a task: every state, with certain and with uncertain effects.
+
+The expected values are independent of the code under test.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The life of a delivery, decided from facts. Every expected value is written down from the design, section 5."""
+"""The life of a delivery, decided from facts. Every expected value is independent of the code under test."""
 
 from __future__ import annotations
 

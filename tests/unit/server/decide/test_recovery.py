@@ -1,4 +1,4 @@
-"""What a person may do about a task, and what goes with it: tables written down by hand."""
+"""What a person may do about a task, and what goes with it: tables independent of the code under test."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ def test_everything_up_to_the_bounds_is_a_task(given: dict[str, Any]) -> None:
 
 
 def test_a_digest_is_that_of_the_canonical_content_with_its_defaults() -> None:
-    # Written by hand and digested with sha256sum: digests are kept for ever, so this one must never change.
+    # Digested with sha256sum, not by our code: digests are kept for ever, so this one must never change.
     # {"handler":"h","handler_version":"1","payload":{"a":1},"payload_version":"1","priority":0,"queue_id":"aaaaaaaa
     # aaaaaaaaaaaaaaaaaaaaaaaa","recovery_safety":"RECONCILE_ONLY","retry":{"attempt_timeout_ms":300000,
     # "initial_delay_ms":1000,"max_attempts":1,"max_delay_ms":60000},"task_timeout_ms":3600000}  without line breaks

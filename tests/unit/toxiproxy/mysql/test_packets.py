@@ -7,7 +7,7 @@ import pytest
 from toxiproxy.common.errors import ProtocolViolation
 from toxiproxy.mysql.packets import PacketReader, encode, error_packet, length_encoded_int
 
-# Written by hand: an OK packet (sequence 1) and a COM_QUERY of COMMIT (sequence 0).
+# Independent of the code under test: an OK packet (sequence 1) and a COM_QUERY of COMMIT (sequence 0).
 OK = bytes.fromhex("0700000100000000000000")
 COMMIT = bytes.fromhex("0700000003434f4d4d4954")
 

@@ -1,4 +1,4 @@
-"""Where an answer ends, and which status it carries: hand-written packets of every kind of answer."""
+"""Where an answer ends, and which status it carries: literal packets of every kind of answer."""
 
 from __future__ import annotations
 

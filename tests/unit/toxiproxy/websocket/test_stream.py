@@ -1,4 +1,4 @@
-"""The relay's reading of HTTP heads and WebSocket frames: hand-written bytes, every split."""
+"""The relay's reading of HTTP heads and WebSocket frames: literal bytes, every split."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deliveries on a real database: leased, acknowledged, released, swept, granted. Design section 5, seed section 5."""
+"""Deliveries on a real database: leased, acknowledged, released, swept, granted."""
 
 from __future__ import annotations
 

@@ -143,7 +143,8 @@ async def test_an_intent_on_a_running_task_is_stored_and_is_no_change_of_state(f
     )
 
 
-# What the worker says after the intent, what the task was declared, and what that makes of it. By hand, from the seed.
+# What the worker says after the intent, what the task was declared, and what that makes of it.
+# The expected values are independent of the code under test.
 AFTER_INTENT = [
     (Outcome.CANCELLED, "RECONCILE_ONLY", False, "CANCELLED", False),
     (Outcome.CANCELLED, "IDEMPOTENT", False, "CANCELLED", False),

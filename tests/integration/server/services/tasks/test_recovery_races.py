@@ -1,6 +1,6 @@
 """Cancellations, reports, sweeps and persons at the same task at the same time, in random order.
 
-Whoever comes first, each outcome is one that the tables allow for that order, written down here by hand, and the
+Whoever comes first, each outcome is one that the tables allow for that order, stated here on their own, and the
 task's history is a chain: versions without a gap, at most one end, an attempt that ended once.
 """
 

@@ -93,7 +93,7 @@ async def test_a_claim_spends_an_attempt_and_is_a_version_and_an_event(shop: Wor
 
 
 async def test_dispatch_goes_by_priority_and_age_then_due_time(shop: Workshop) -> None:
-    # By hand: min(9, priority + waited // 30), highest first; among equals whoever waits longest.
+    # The rule: min(9, priority + waited // 30), highest first; among equals whoever waits longest.
     wanted = [(0, 1000), (9, 500), (3, 180), (9, 1), (8, 29), (6, 31), (7, 3), (6, 29), (5, 2), (0, 0)]
     ids = [await shop.submit(priority=priority) for priority, _ in reversed(wanted)][::-1]
     for task_id, (_, seconds) in zip(ids, wanted, strict=True):
