@@ -1,4 +1,4 @@
-"""`receiver init`: create the tables in an empty database. The account only needs the privilege CREATE."""
+"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from sqlalchemy import literal_column, select, text
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement, compile_whole
-from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, receiver_quarantine
+from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, metadata
 from receiver.upkeep.migrate import STEPS
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ _PRESENT: Final = compile_whole(
 )
 _FOREIGN_KEYS: Final = Statement(
     "SELECT COUNT(*) FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE()"
-    " AND (TABLE_NAME IN ('receiver_inbox', 'receiver_task_views', 'receiver_quarantine')"
-    " OR REFERENCED_TABLE_NAME IN ('receiver_inbox', 'receiver_task_views', 'receiver_quarantine'))"
+    " AND (TABLE_NAME IN (%s) OR REFERENCED_TABLE_NAME IN (%s))",
+    ("names", "names"),
 )
 
 
@@ -46,12 +46,11 @@ def refusal(present: frozenset[str]) -> str | None:
 
     Existing tables are never changed or repaired. If an earlier `init` failed in the middle, a person must check them.
     """
-    existing = sorted(present & {table.name for table in (*TABLES, receiver_quarantine)})
+    existing = sorted(present & metadata.tables.keys())
     if existing:
         return f"the table {existing[0]} already exists; run init only once, in an empty database"
-    platform = sorted(present & PLATFORM_TABLES)
-    if platform:
-        return f"the database has the platform's table {platform[0]}; the receiver needs a separate database"
+    if present >= PLATFORM_TABLES:
+        return "the database has the platform's tables; the receiver needs a separate database"
     return None
 
 
@@ -86,6 +85,6 @@ async def _check_present(lane: Lane) -> None:
 
 
 async def _count_foreign_keys(transaction: Transaction) -> int:
-    row = await transaction.fetch_one(_FOREIGN_KEYS)
+    row = await transaction.fetch_one(_FOREIGN_KEYS, {"names": list(metadata.tables)})
     assert row is not None
     return int(row[0])

@@ -1,6 +1,7 @@
 """The tables as SQLAlchemy Core: the two of `schema.sql`, and the quarantine of `receiver.upkeep`.
 
-A test compares them with the SQL in a real database.
+Users create tables from `metadata`, so it is complete, with the comments. A test compares it with the SQL in a real
+database. A table that is added to it is also known to `include_name` and to the checks of `receiver init`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from orbit.mysql.checks.tables import expected_shape
 CONSUMER_NAME_LENGTH: Final = 64
 
 metadata: Final = MetaData()
+"""All tables of the receiver, for Alembic's `target_metadata` or for `create_all`."""
 
 _OPTIONS: Final[dict[str, Any]] = {
     "mysql_engine": "InnoDB",
@@ -25,64 +27,65 @@ _OPTIONS: Final[dict[str, Any]] = {
 }
 
 
-def _id(name: str, *, primary_key: bool = False, nullable: bool = False) -> Column[str]:
-    return Column(name, String(32), primary_key=primary_key, nullable=nullable)
+def _id(name: str, *, comment: str, primary_key: bool = False, nullable: bool = False) -> Column[str]:
+    return Column(name, String(32), primary_key=primary_key, nullable=nullable, comment=comment)
 
 
-def _consumer_name() -> Column[str]:
-    return Column("consumer_name", String(CONSUMER_NAME_LENGTH), primary_key=True, nullable=False)
+def _consumer_name(*, comment: str) -> Column[str]:
+    return Column("consumer_name", String(CONSUMER_NAME_LENGTH), primary_key=True, nullable=False, comment=comment)
 
 
-def _time(name: str, *, nullable: bool = False) -> Column[Any]:
-    return Column(name, DATETIME(fsp=6), nullable=nullable)
+def _time(name: str, *, comment: str, nullable: bool = False) -> Column[Any]:
+    return Column(name, DATETIME(fsp=6), nullable=nullable, comment=comment)
 
 
 receiver_inbox: Final = Table(
     "receiver_inbox",
     metadata,
-    _consumer_name(),
-    _id("queue_id", primary_key=True),
-    _id("event_id", primary_key=True),
-    Column("event", MEDIUMTEXT(), nullable=False),
-    Column("event_sha256", String(64), nullable=False),
-    Column("applied", TINYINT(1), nullable=False),
-    _time("accepted_at"),
+    _consumer_name(comment="接收用途的固定名称，多个实例共用同一个名称"),
+    _id("queue_id", primary_key=True, comment="事件来自哪个队列（32 位十六进制标识）"),
+    _id("event_id", primary_key=True, comment="事件标识，与前两列一起判断是否收到过"),
+    Column("event", MEDIUMTEXT(), nullable=False, comment="受理时冻结的完整事件，规范化 JSON 原文"),
+    Column("event_sha256", String(64), nullable=False, comment="事件原文 UTF-8 字节的 SHA-256，十六进制"),
+    Column("applied", TINYINT(1), nullable=False, comment="1 表示该事件推进了结果视图，0 表示到达时已是旧版本"),
+    _time("accepted_at", comment="受理时间，数据库时钟的 UTC"),
     **_OPTIONS,
 )
 receiver_task_views: Final = Table(
     "receiver_task_views",
     metadata,
-    _consumer_name(),
-    _id("queue_id", primary_key=True),
-    _id("task_id", primary_key=True),
-    Column("task_version", BIGINT(unsigned=True), nullable=False),
-    _id("last_event_id"),
-    Column("state", String(32), nullable=False),
-    Column("result", MEDIUMTEXT(), nullable=True),
-    Column("applied_events", BIGINT(unsigned=True), nullable=False),
-    _time("created_at"),
-    _time("updated_at"),
+    _consumer_name(comment="视图所属的接收用途名称"),
+    _id("queue_id", primary_key=True, comment="任务所在队列的标识"),
+    _id("task_id", primary_key=True, comment="任务标识，每个任务在一个接收用途下只有一行"),
+    Column("task_version", BIGINT(unsigned=True), nullable=False, comment="已采用的最大任务版本，只增不减"),
+    _id("last_event_id", comment="最近一次推进视图的事件标识"),
+    Column("state", String(32), nullable=False, comment="该事件给出的任务状态，待核查不等于成功"),
+    Column("result", MEDIUMTEXT(), nullable=True, comment="该事件携带的结果，JSON 原文；未携带时为 NULL"),
+    Column("applied_events", BIGINT(unsigned=True), nullable=False, comment="推进过本视图的事件个数"),
+    _time("created_at", comment="本行建立时间，数据库时钟的 UTC"),
+    _time("updated_at", comment="本行最近一次推进的时间，数据库时钟的 UTC"),
     **_OPTIONS,
 )
 
 receiver_quarantine: Final = Table(
     "receiver_quarantine",
     metadata,
-    _consumer_name(),
-    _id("queue_id", primary_key=True),
-    _id("delivery_id", primary_key=True),
-    Column("reason", String(32), nullable=False),
-    Column("detail", String(500), nullable=False),
-    _id("event_id", nullable=True),
-    _id("task_id", nullable=True),
-    Column("event", MEDIUMTEXT(), nullable=False),
-    Column("event_sha256", String(64), nullable=False),
-    _id("recorded_event_id", nullable=True),
-    Column("recorded_sha256", String(64), nullable=True),
-    Column("times_seen", BIGINT(unsigned=True), nullable=False),
-    _time("first_seen_at"),
-    _time("last_seen_at"),
-    _time("discarded_at", nullable=True),
+    _consumer_name(comment="接收用途的固定名称，与收件箱一致"),
+    _id("queue_id", primary_key=True, comment="事件来自哪个队列的标识"),
+    _id("delivery_id", primary_key=True, comment="平台的投递标识，再次到达时更新同一行"),
+    Column("reason", String(32), nullable=False, comment="拒绝原因：event_conflict、version_conflict 或 invalid"),
+    Column("detail", String(500), nullable=False, comment="给人看的原因说明，不含事件内容"),
+    _id("event_id", nullable=True, comment="事件标识；事件没有有效标识时为 NULL"),
+    _id("task_id", nullable=True, comment="任务标识；事件没有有效标识时为 NULL"),
+    Column("event", MEDIUMTEXT(), nullable=False, comment="到达时的完整事件，规范化 JSON 原文"),
+    Column("event_sha256", String(64), nullable=False, comment="到达事件原文的 SHA-256，十六进制"),
+    _id("recorded_event_id", nullable=True, comment="与之冲突的已受理事件的标识，没有冲突时为 NULL"),
+    Column("recorded_sha256", String(64), nullable=True, comment="与之冲突的已受理事件的 SHA-256，没有时为 NULL"),
+    Column("times_seen", BIGINT(unsigned=True), nullable=False, comment="该投递被拒绝的次数"),
+    _time("first_seen_at", comment="第一次被拒绝的时间，数据库时钟的 UTC"),
+    _time("last_seen_at", comment="最近一次被拒绝的时间，数据库时钟的 UTC"),
+    _time("discarded_at", nullable=True, comment="有人决定放弃该事件的时间，未放弃时为 NULL"),
+    comment="Result Inbox, version 2",  # `receiver migrate` reads the version of all tables here
     **_OPTIONS,
 )
 
@@ -97,7 +100,6 @@ QUARANTINE_SHAPE: Final = {receiver_quarantine.name: expected_shape(receiver_qua
 
 PLATFORM_TABLES: Final = frozenset(
     {
-        "alembic_version",
         "applications",
         "credentials",
         "deliveries",
@@ -108,7 +110,12 @@ PLATFORM_TABLES: Final = frozenset(
         "tasks",
     }
 )
-"""Tables that only a platform's database has. The receiver's tables must not be created there."""
+"""A database with all of these tables is a platform's. An application may well have some of these names."""
+
+
+def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
+    """Hide the receiver's tables from Alembic's autogenerate: `context.configure(include_name=include_name)`."""
+    return type_ != "table" or name not in metadata.tables
 
 
 def schema_sql() -> str:

@@ -8,15 +8,12 @@ import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from sqlalchemy.schema import CreateTable
 
 from orbit.mysql.errors import Kind, NotCommitted
-from orbit.mysql.statement import DIALECT
 from orbit.sandbox import RECEIVER_RUN_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
-from orbit.server.records import tables as platform_tables
-from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, receiver_quarantine, schema_sql
-from receiver.install import InstallRefused, init, refusal
+from receiver.inbox.schema import ddl, schema_sql
+from receiver.install import InstallRefused, init
 from tests.support.database.servers import receiver_accounts
 from tests.support.receiver.bench import Bench, bench
 from tests.support.receiver.process import ReceiverProcess
@@ -35,10 +32,6 @@ COLUMNS = """
 KEYS = """
     SELECT TABLE_NAME, INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, NON_UNIQUE
     FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() ORDER BY 1, 2, 3
-"""
-OPTIONS = """
-    SELECT TABLE_NAME, ENGINE, TABLE_COLLATION FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()
-    ORDER BY TABLE_NAME
 """
 
 
@@ -72,20 +65,6 @@ async def test_init_makes_two_tables_of_seventeen_commented_columns_and_a_third_
         "SELECT COUNT(*) FROM information_schema.TABLE_CONSTRAINTS"
         " WHERE TABLE_SCHEMA = DATABASE() AND CONSTRAINT_TYPE = 'FOREIGN KEY'",
     ) == [(0,)]
-
-
-async def test_the_core_tables_equal_schema_sql(mysql: MySQLServer) -> None:
-    written, declared = mysql.create_database("written"), mysql.create_database("declared")
-    await init(written.admin)
-    with admin_cursor(declared.admin) as cursor:
-        for table in (*TABLES, receiver_quarantine):
-            cursor.execute(str(CreateTable(table).compile(dialect=DIALECT)))
-    for question in (COLUMNS, KEYS, OPTIONS):
-        answer = rows(written.admin, question)
-        assert answer
-        assert rows(declared.admin, question) == answer
-    mysql.drop_database(written)
-    mysql.drop_database(declared)
 
 
 async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver_dsns: ReceiverDSNs) -> None:
@@ -172,18 +151,10 @@ async def test_the_second_table_alone_is_refused_before_the_first_is_made(receiv
     assert tables_of(receiver_dsns.admin) == {"receiver_task_views"}
 
 
-async def test_a_platforms_database_is_refused_before_any_ddl(receiver_dsns: ReceiverDSNs) -> None:
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute("CREATE TABLE deliveries (a INT PRIMARY KEY)")
-    with pytest.raises(InstallRefused, match="has the platform's table deliveries"):
-        await init(receiver_dsns.init)
-    assert tables_of(receiver_dsns.admin) == {"deliveries"}
-
-
-def test_every_name_taken_for_a_platforms_table_is_one() -> None:
-    assert PLATFORM_TABLES - {"alembic_version"} <= set(platform_tables.metadata.tables)
-    assert all(refusal(frozenset({name, "mine"})) is not None for name in PLATFORM_TABLES)
-    assert refusal(frozenset({"mine"})) is None
+async def test_a_platforms_database_is_refused_before_any_ddl(platform_dsn: DSN) -> None:
+    with pytest.raises(InstallRefused, match="has the platform's tables"):
+        await init(platform_dsn)
+    assert not tables_of(platform_dsn) & ALL_TABLES
 
 
 async def test_init_without_create_is_a_matter_of_configuration(receiver_dsns: ReceiverDSNs) -> None:
