@@ -7,7 +7,38 @@ consume, demo                pass deliveries from the SDK to `inbox.settle`
 outage                       when to pause, and when to try the database again
 settings, startup, install   the checks before the first event, and the creation of the tables
 page                         what a person sees in a browser
+service, testing             the receiver as a library, and the tests of handlers
 cli                          the commands
 
 It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. No other package imports it.
 """
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+__all__ = ["Event", "Receiver", "Transaction", "include_name", "metadata"]
+
+_MODULES = {
+    "Event": "orbit.protocol.events.event",
+    "Receiver": "receiver.service",
+    "Transaction": "receiver.handler",
+    "include_name": "receiver.inbox.schema",
+    "metadata": "receiver.inbox.schema",
+}
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.handler import Transaction
+    from receiver.inbox.schema import include_name, metadata
+    from receiver.service import Receiver
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import a public name when it is used, so that no command waits for modules that it does not need."""
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(_MODULES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -16,6 +16,7 @@ from orbit.runtime.extras import MissingExtra
 from orbit.runtime.extras import load as load_extra
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import configure_logging, get_logger
+from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
@@ -26,7 +27,6 @@ from receiver.commands.prune import prune
 from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
 from receiver.commands.run import (
-    EXPECTED,
     FAILURE,
     INTERRUPTED,
     USAGE,
@@ -36,17 +36,17 @@ from receiver.commands.run import (
     read_settings,
     run,
     say,
-    sentence,
     warn_of_exposure,
 )
 from receiver.commands.show import show
 from receiver.commands.status import status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
-from receiver.consume import DRAIN_S, consume
+from receiver.consume import DRAIN_S
 from receiver.demo import Demo, demo
 from receiver.inbox.groups import GroupedStore
 from receiver.install import AlreadyInstalled, init
+from receiver.service import Receiver
 from receiver.settings import load, load_consume, load_dsn
 from receiver.subscribe import subscribe
 
@@ -91,7 +91,7 @@ main.add_command(rebuild_view)
 )
 @log_level_option
 def init_command(log_level: str, *, subscribing: bool) -> None:
-    """Create the receiver's tables in an empty database.
+    """Create the receiver's tables, in an empty database or in your application's.
 
     The database account needs the privilege CREATE.
 
@@ -179,17 +179,15 @@ def run_consume(
 ) -> None:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
 
-    warn_of_exposure(settings.dsn)
     collect_less_often()
 
     async def work() -> bool:
         with shutdown_signals(DRAIN_S, _late) as shutdown:
-            try:
-                await consume(settings, shutdown, store_type=store_type, http=http, page=page)
-            except EXPECTED as error:
-                # `run` prints it for people. Programs that read the log expect an object in each line.
-                _log.error("ended by an error", reason=sentence(error))
-                raise
+            receiver = Receiver.for_command(settings, shutdown, store_type=store_type, http=http, page=page)
+            async with receiver:
+                if receiver.running:  # otherwise a signal came during the start
+                    async with systemd.watched(shutdown.drain):
+                        await receiver.wait()
             return shutdown.hard.is_set()
 
     if run(work()):

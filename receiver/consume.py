@@ -14,7 +14,6 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
-from orbit.runtime.process import systemd
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
@@ -67,10 +66,12 @@ async def consume(
     store_type: type[GroupedStore] = GroupedStore,
     http: Address | None = None,
     page: ServePage | None = None,
+    started: Callable[[Monitor], None] = lambda _: None,
 ) -> None:
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
-    With `http`, answer requests for metrics and health there. With `page`, serve the page for people.
+    With `http`, answer requests for metrics and health there. With `page`, serve the page for people. `started` is
+    called when all checks have passed.
 
     Raises CannotListen, SubscriptionRefused, DatabaseRefused, OrbitError or NotCommitted before it takes any
     deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the platform or the
@@ -125,8 +126,8 @@ async def consume(
         )
         try:
             watch = recover(outage, consumer, store, probe)
-            async with systemd.watched(shutdown.drain):
-                await _run(consumer, watch, shutdown)
+            started(monitor)
+            await _run(consumer, watch, shutdown)
         finally:
             _report_end(consumer.counts, receiver.tally.outcomes)
 

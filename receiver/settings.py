@@ -29,9 +29,11 @@ from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode
 from orbit.network.loopback import is_loopback
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_name
+from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
+from orbit.sdk.usercode import functions
 from orbit.sdk.usercode.exceptions import wants_details
 from receiver.handler import VARIABLE, OnResult, load_handler
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
@@ -46,6 +48,8 @@ DEFAULT_NAME: Final = "task-result-view"
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions for wrong settings. The command has not done anything yet."""
+
+_log: Final = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +106,55 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
     )
 
 
+def from_arguments(
+    variables: Mapping[str, str],
+    handler: OnResult | None,
+    credentials: Credentials | None,
+    *,
+    dsn: str | None,
+    url: str | None,
+    subscription_id: str | None,
+    name: str | None,
+) -> ConsumeSettings:
+    """Check the arguments of a `Receiver`, and read the variables of those that are None.
+
+    Raises only InvalidConfiguration, which names the argument or the variable.
+    """
+    for argument, value in {"dsn": dsn, "url": url, "subscription_id": subscription_id, "name": name}.items():
+        _check_type(argument, value, str)
+    _check_type("credentials", credentials, Credentials)
+    wants_details()
+    try:
+        if url is not None:
+            Endpoint.parse(url, source="url")
+        return ConsumeSettings(
+            handler=_handler(variables) if handler is None else check_handler(handler),
+            dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
+            url=_url(variables) if url is None else url,
+            credentials=credentials or Credentials.from_environment(variables),
+            subscription_id=(
+                _subscription_id(variables) if subscription_id is None else parse_id(subscription_id, "subscription_id")
+            ),
+            consumer_name=(
+                _consumer_name(variables) if name is None else parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
+            ),
+        )
+    except (SettingsError, InvalidDSN, InvalidValue) as error:
+        raise InvalidConfiguration(str(error)) from None
+
+
+def check_handler(handler: OnResult) -> OnResult:
+    """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be awaited."""
+    if not callable(handler) or functions.yields(handler) or functions.returns_nothing(handler):
+        raise InvalidConfiguration("handler: must be an `async def` function")
+    return handler
+
+
+def _check_type(argument: str, value: object, kind: type) -> None:
+    if value is not None and not isinstance(value, kind):
+        raise InvalidConfiguration(f"{argument}: must be a {kind.__name__}, not a {type(value).__name__}")
+
+
 def wrong(variables: Mapping[str, str]) -> list[str]:
     """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
     found = []
@@ -128,6 +181,13 @@ def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     if dsn.ssl.mode is SSLMode.REQUIRED:
         return f"{variable}: the identity of the server is not verified; set ssl_ca, or ssl_mode to VERIFY_CA"
     return None
+
+
+def warn_of_exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
+    """Log a warning if the connection to the database is not protected. `variable` is where the DSN comes from."""
+    reason = exposure(dsn, variable)
+    if reason is not None:
+        _log.warning("database connection exposed", reason=reason)
 
 
 def _url(variables: Mapping[str, str]) -> str:

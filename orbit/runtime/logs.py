@@ -14,7 +14,7 @@ import traceback
 from collections.abc import MutableMapping
 from functools import lru_cache, partial
 from types import TracebackType
-from typing import Any, Final, Never, TextIO, TypeAlias
+from typing import Any, Final, Never, TextIO, TypeAlias, cast
 
 import msgspec
 import structlog
@@ -31,6 +31,9 @@ _QUIET: Final = ("httpx", "httpcore", "websockets", "asyncio", "aiomysql", "alem
 _SCALARS: Final = (str, int, float)
 
 _FIRST: Final = ("timestamp", "level", "logger", "message")
+
+_FACTORY: Final = structlog.stdlib.LoggerFactory()
+"""In structlog's configuration, it shows that `configure_logging` was called."""
 
 _Record: TypeAlias = MutableMapping[str, Any]
 
@@ -70,7 +73,7 @@ def configure_logging(level: str = "INFO", stream: TextIO | None = None, *, as_j
     structlog.configure(
         # Not through logging of the standard library, which takes three times as long.
         processors=[structlog.stdlib.filter_by_level, *common, *renderer, partial(_write, handler)],
-        logger_factory=structlog.stdlib.LoggerFactory(),
+        logger_factory=_FACTORY,
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=False,
     )
@@ -78,7 +81,32 @@ def configure_logging(level: str = "INFO", stream: TextIO | None = None, *, as_j
 
 def get_logger(name: str) -> structlog.stdlib.BoundLogger:
     """Return the logger of a module; pass `__name__`. Messages are fixed texts, and details are keyword arguments."""
-    return structlog.stdlib.get_logger(name)
+    return cast("structlog.stdlib.BoundLogger", _Logger(name))
+
+
+class _Logger:
+    """Logs as `configure_logging` says. Inside somebody else's program, it hands records to that program's logging.
+
+    Left alone, structlog would print all levels on stdout, with the texts of exceptions.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._own = structlog.stdlib.get_logger(name)
+        self._guest = structlog.stdlib.BoundLogger(logging.getLogger(name), [_describe_exception, _hand_over], {})
+
+    def __getattr__(self, method: str) -> Any:
+        return getattr(self._own if structlog.get_config()["logger_factory"] is _FACTORY else self._guest, method)
+
+
+def _hand_over(logger: logging.Logger, method: str, record: _Record) -> Never:
+    method = "error" if method == "exception" else method  # `exception` would add the text again
+    message = record.pop("event")
+    if structlog.is_configured():
+        getattr(structlog.get_logger(logger.name), method)(message, **record)
+    elif logger.isEnabledFor(level := getattr(logging, method.upper())):
+        fields = "".join(f" {name}={value!r}" for name, value in _drop_bodies(logger, method, record).items())
+        logger.log(level, "%s%s", message, fields)
+    raise structlog.DropEvent
 
 
 def _lost(formatter: logging.Formatter, count: int) -> str:

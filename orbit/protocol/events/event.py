@@ -13,9 +13,12 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
+from decimal import Decimal
 from enum import Enum
 from types import MappingProxyType
-from typing import Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self, TypeVar, overload
+
+import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
@@ -23,6 +26,8 @@ from orbit.protocol.json.members import read_flag
 from orbit.protocol.json.strict import Number, Value, as_int
 from orbit.protocol.json.values import COUNT_MAX, parse_any_time, parse_counter, parse_id, parse_name
 from orbit.protocol.limits import Limits
+
+T = TypeVar("T")
 
 CODE_LENGTH_MAX: Final = 64
 """The maximum length of an error code, a decision or a node's name."""
@@ -152,11 +157,28 @@ class Event:
             sha256=hashlib.sha256(text).hexdigest(),
         )
 
+    @overload
+    def result_as(self, kind: type[T]) -> T: ...
+    @overload
+    def result_as(self, kind: object) -> Any: ...
+    def result_as(self, kind: Any) -> Any:
+        """Decode the result into a dataclass, a Pydantic model, `dict`, or any other type that msgspec supports.
+
+        Numbers are exact: a fraction becomes a Decimal unless the type asks for a float. No result is None, which
+        `kind` has to allow. Raises msgspec.ValidationError, a ValueError that names the part that does not fit.
+        """
+        return msgspec.json.Decoder(kind, float_hook=Decimal, dec_hook=_model).decode(self.result or "null")
+
     def __repr__(self) -> str:
         return (
             f"Event(event_id={self.event_id!r}, event_type={self.event_type!r}, queue_id={self.queue_id!r},"
             f" task_id={self.task_id!r}, task_version={self.task_version}, state={self.state!r})"
         )
+
+
+def _model(kind: Any, value: object) -> object:
+    # Not `model_validate_json`, which reads numbers as floats.
+    return kind.model_validate(value) if hasattr(kind, "model_validate") else value
 
 
 def _rule(data: dict[str, Value]) -> Rule:

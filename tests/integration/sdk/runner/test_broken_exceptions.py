@@ -10,7 +10,7 @@ from typing import Any, Final, Never
 import pytest
 
 from orbit.protocol.http.tasks import TaskState
-from orbit.sdk import Unavailable, WorkerFailure
+from orbit.sdk import InvalidConfiguration, Unavailable, WorkerFailure
 from orbit.sdk.testing import FakePlatform
 from tests.support.sdk.runners import at_work, ended, quick
 
@@ -154,3 +154,17 @@ def test_an_unavailable_without_init_counts_as_started() -> None:
         def __init__(self) -> None: ...
 
     assert DatabaseDown().started
+
+
+async def test_with_the_setting_the_log_has_tracebacks_and_the_reports_still_do_not(monkeypatch, caplog):
+    runner = quick()
+    runner.handler("h", version="v1", payload_version="v1")(raise_in_thread)
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "maybe")
+    with pytest.raises(InvalidConfiguration, match="ORBIT_LOG_TRACEBACKS"):
+        await runner.run(None)
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")
+    async with at_work(runner) as platform:
+        for name in KINDS:
+            await one_report(platform, name)
+    assert caplog.text.count("in raise_in_thread") == len(KINDS)
+    assert SECRET in caplog.text

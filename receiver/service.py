@@ -1,0 +1,150 @@
+"""A receiver inside an asyncio program. It leaves signals, the logging configuration and systemd to that program."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from orbit.runtime.logs import get_logger
+from orbit.runtime.shutdown import Shutdown
+from receiver.consume import consume
+from receiver.failures import EXPECTED, sentence
+from receiver.inbox.groups import GroupedStore
+from receiver.settings import from_arguments, warn_of_exposure
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from orbit.runtime.monitor import Address
+    from orbit.sdk import Credentials
+    from receiver.consume import ServePage
+    from receiver.handler import OnResult
+    from receiver.monitor import Monitor
+    from receiver.settings import ConsumeSettings
+
+_log: Final = get_logger(__name__)
+
+
+class Receiver:
+    """Stores the results of one subscription while its `async with` block lasts.
+
+    Entering checks Orbit and the database, and raises what is wrong. Leaving finishes the running transactions within
+    10 s. In between, outages are waited out. An error that ends the receiver, such as a revoked credential, does not
+    cancel the block: it is logged, `problems` reports it, and `wait` raises it, or else the end of the block.
+    """
+
+    def __init__(
+        self,
+        handler: OnResult | None = None,
+        *,
+        dsn: str | None = None,
+        url: str | None = None,
+        credentials: Credentials | None = None,
+        subscription_id: str | None = None,
+        name: str | None = None,
+        variables: Mapping[str, str] = os.environ,
+    ) -> None:
+        """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
+        settings = from_arguments(
+            variables, handler, credentials, dsn=dsn, url=url, subscription_id=subscription_id, name=name
+        )
+        self._prepare(settings, None, consume)
+
+    @classmethod
+    def for_command(
+        cls,
+        settings: ConsumeSettings,
+        shutdown: Shutdown,
+        *,
+        store_type: type[GroupedStore] = GroupedStore,
+        http: Address | None = None,
+        page: ServePage | None = None,
+    ) -> Self:
+        """Return the receiver of `receiver consume`, which `shutdown` stops even while it starts. Not public."""
+        receiver = cls.__new__(cls)
+        cls._prepare(receiver, settings, shutdown, partial(consume, store_type=store_type, http=http, page=page))
+        return receiver
+
+    def _prepare(
+        self, settings: ConsumeSettings, signals: Shutdown | None, work: Callable[..., Awaitable[None]]
+    ) -> None:
+        self._settings = settings
+        self._signals = signals
+        self._work = work
+        self._shutdown = Shutdown()
+        self._task: asyncio.Task[None] | None = None
+        self._monitor: Monitor | None = None
+        self._unseen = False
+        """Whether the caller has yet to learn how the task ended."""
+
+    @property
+    def running(self) -> bool:
+        """Whether it has started and not ended. This stays true during outages, so it suits a liveness probe."""
+        return self._monitor is not None and self._task is not None and not self._task.done()
+
+    async def problems(self) -> dict[str, str]:
+        """Return why results cannot be stored now, by the names of `/readyz`. Empty if all is well. Safe to cancel."""
+        if self._monitor is not None and self.running:
+            return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
+        task = self._task
+        error = task.exception() if task is not None and task.done() and not task.cancelled() else None
+        return {"receiver": "not running" if error is None else _reason(error)}
+
+    async def wait(self) -> None:
+        """Wait until the receiver has ended, and raise the error that ended it. Cancelling this does not stop it."""
+        task = self._task
+        if task is None:
+            raise RuntimeError("the receiver has not been started; use `async with`")
+        await asyncio.wait([task])
+        self._unseen = False
+        if not task.cancelled():
+            task.result()
+
+    async def __aenter__(self) -> Self:
+        """Start. While Orbit answers that it is not available yet, wait. If this is cancelled, nothing stays open."""
+        if self._task is not None and not self._task.done():
+            raise RuntimeError("this receiver is already running; create one for each subscription")
+        warn_of_exposure(self._settings.dsn)
+        self._shutdown, self._monitor, self._unseen = self._signals or Shutdown(), None, True
+        started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()
+        task = self._task = asyncio.create_task(self._run(started), name="receiver")
+        await _own(task, started)
+        if task.done():
+            await self.wait()
+        else:
+            self._monitor = started.result()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Drain. If this is cancelled, stop at once: deliveries that were not acknowledged come again."""
+        assert self._task is not None
+        self._shutdown.drain.set()
+        await _own(self._task)
+        error = None if self._task.cancelled() else self._task.exception()
+        # The block's own exception goes first. Ours is in the log.
+        if error is not None and self._unseen and kind is None:
+            raise error
+
+    async def _run(self, started: asyncio.Future[Monitor]) -> None:
+        try:
+            await self._work(self._settings, self._shutdown, started=started.set_result)
+        except Exception as error:
+            _log.error("ended by an error", reason=_reason(error), subscription_id=self._settings.subscription_id)
+            raise
+
+
+async def _own(task: asyncio.Task[None], *others: asyncio.Future[Any]) -> None:
+    """Wait for the task or one of the others. If this is cancelled, the task ends first."""
+    try:
+        await asyncio.wait([task, *others], return_when=asyncio.FIRST_COMPLETED)
+    except asyncio.CancelledError:
+        task.cancel()
+        await asyncio.wait([task])
+        raise
+
+
+def _reason(error: BaseException) -> str:
+    # The text of an unexpected error can contain secrets.
+    return sentence(error) if isinstance(error, EXPECTED) else f"unexpected {type(error).__name__}"
