@@ -16,57 +16,34 @@ the database, such as sending an e-mail. Write a row for that, and let another p
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from functools import lru_cache
-from types import MappingProxyType
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from sqlalchemy import text
+from sqlalchemy.exc import StatementError
 
 from orbit import tracing
-from orbit.mysql.errors import Kind, StatementFailed
+from orbit.mysql.connection.driver import errno_of
+from orbit.mysql.errors import StatementFailed
+from orbit.mysql.transaction import CANCELLED
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode import functions
-from orbit.sdk.usercode.exceptions import class_name, line_of
+from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.inbox.outcome import HandlerFailed
+from receiver.sql.guard import NotAllowed
+from receiver.sql.transaction import Transaction, begin_call
 
 if TYPE_CHECKING:
-    from sqlalchemy import Executable, TextClause
-
     from orbit.mysql import transaction as mysql
-    from orbit.mysql.statement import Parameter
     from orbit.protocol.events.event import Event
+
+__all__ = ["VARIABLE", "OnResult", "Transaction", "call_handler", "load_handler"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
-_ALLOWED: Final = frozenset({"SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"})
-"""The first words of statements that cannot commit. COMMIT, DDL and CALL could store the event without your rows."""
-_PASSING: Final = frozenset({Kind.RETRY, Kind.RECONNECT, Kind.BACK_OFF, Kind.UNCONFIRMED})
-"""Failures of the database that are not caused by the function, so the receiver handles them as always."""
-_NONE: Final[Mapping[str, Parameter]] = MappingProxyType({})
-
-
-class Transaction:
-    """The transaction of one event. Use it only in the function that got it, for one statement at a time.
-
-    A statement is a text with parameters such as `:name`, or an expression of SQLAlchemy Core. After a failed
-    statement, no other one is accepted, and the transaction is rolled back.
-    """
-
-    def __init__(self, transaction: mysql.Transaction) -> None:
-        self._transaction = transaction
-
-    async def execute(self, statement: str | Executable, parameters: Mapping[str, Parameter] = _NONE) -> int:
-        """Run a statement that changes rows. Return the number of rows that were inserted or found."""
-        return (await self._transaction.execute(_source(statement), parameters)).rowcount
-
-    async def fetch(
-        self, statement: str | Executable, parameters: Mapping[str, Parameter] = _NONE
-    ) -> list[tuple[Any, ...]]:
-        """Run a query and return its rows."""
-        return await self._transaction.fetch(_source(statement), parameters)
-
+_NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/receiver/sql/")
 
 OnResult: TypeAlias = Callable[[Transaction, "Event"], Awaitable[None]]
 """The type of the function."""
@@ -95,32 +72,50 @@ def _unsuitable(found: object) -> str:
 
 
 async def call_handler(handler: OnResult, transaction: mysql.Transaction, event: Event) -> None:
-    """Call the function within the event's transaction. Raises HandlerFailed, and StatementFailed for outages."""
-    failure: Exception | None = None
+    """Call the function within the event's transaction, which must be rolled back after any exception.
+
+    Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught it,
+    and HandlerFailed for everything else. Safe to cancel.
+    """
+    task = asyncio.current_task()
+    assert task is not None
+    cancelling = task.cancelling()
+    call = None
+    raised: BaseException | None = None
     try:
+        call = await begin_call(transaction)
         with tracing.within_storage(event):
-            await handler(Transaction(transaction), event)
-    except Exception as error:  # noqa: BLE001 - raised below, so that a log with the context does not show the event
-        failure = error
-    # The function may have caught the failure of a statement.
-    database = failure if isinstance(failure, StatementFailed) else transaction.failure
-    if database is not None and database.kind in _PASSING:
+            await handler(call.transaction, event)
+            await call.flush()
+    except (KeyboardInterrupt, GeneratorExit):
+        raise
+    except BaseException as error:
+        if is_a(error, asyncio.CancelledError) and task.cancelling() > cancelling:
+            raise
+        raised = error  # raised below, so that a log with the context does not show the event
+    finally:
+        caught = None if call is None else call.end()
+    database = transaction.failure
+    if database is not None and database.kind.passes and database.reason != CANCELLED:
         raise database
-    if failure is None:
-        failure = database
-    if failure is not None:
-        raise HandlerFailed(event.event_id, class_name(failure), line_of(failure), getattr(database, "errno", None))
+    for failure in (raised, caught, database):
+        if failure is not None:
+            raise _failed(handler, event, failure)
 
 
-@lru_cache(maxsize=256)
-def _text(statement: str) -> TextClause:
-    return text(statement)
-
-
-def _source(statement: str | Executable) -> Executable:
-    if not isinstance(statement, str):
-        return statement
-    first = statement.split(None, 1)[0].upper() if statement.strip() else ""
-    if first.lstrip("(") not in _ALLOWED:
-        raise ValueError(f"a statement of a handler must begin with one of {', '.join(sorted(_ALLOWED))}")
-    return _text(statement)
+def _failed(handler: OnResult, event: Event, failure: BaseException) -> HandlerFailed:
+    cause: Any = members(failure)[0]
+    if is_a(cause, StatementError):
+        cause = cause.orig
+    errno, reason = None, ""
+    if type(cause) is NotAllowed:
+        reason = str(cause)
+    elif type(cause) is StatementFailed:
+        errno, reason = cause.errno, cause.reason
+    elif type(cause).__module__ == "pymysql.err":
+        errno = errno_of(cause)
+    line = line_of(failure)
+    if inspect.isfunction(handler) and (line == "an unknown line" or any(part in line for part in _NOT_THEIRS)):
+        # The function had already returned, as at the flush, or has caught the error.
+        line = f"{handler.__code__.co_filename}:{handler.__code__.co_firstlineno}"
+    return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.checks.server import Problem, Requirements, judge, read_facts
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
+from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES
@@ -39,6 +40,13 @@ _NO_ROLLBACK: Final = Statement(
     " AND ENGINE NOT IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS = 'YES')"
     " ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT 10"
 )
+
+# Half a year later too, because some zones only equal UTC in winter.
+_SERVER_ZONE: Final = Statement(
+    "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"
+    " FROM (SELECT UTC_TIMESTAMP() AS moment UNION ALL SELECT UTC_TIMESTAMP() + INTERVAL 6 MONTH) AS moments"
+)
+_UNKNOWN_ZONE: Final = 1298
 
 _log: Final = get_logger(__name__)
 
@@ -76,8 +84,33 @@ async def tables_without_rollback(transaction: Transaction) -> str:
     return ", ".join(name for (name,) in await transaction.fetch(_NO_ROLLBACK))
 
 
+async def other_time_zone(transaction: Transaction) -> tuple[str, str] | None:
+    """If NOW() differs between a handler and the server's other sessions, return how, and what to do.
+
+    Raises DatabaseRefused if the server does not know the zone of the DSN.
+    """
+    try:
+        await transaction.run_as_application(b"DO 0")
+    except StatementFailed as error:
+        if error.errno != _UNKNOWN_ZONE:
+            raise
+        needed = "an offset such as +08:00, or a name in the server's time zone tables"
+        raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.time_zone), needed)]) from None
+    if transaction.time_zone is not None:
+        return None
+    ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)
+    if not differs:
+        return None
+    return (
+        f"NOW() is in UTC in your handler, but the server's time_zone ({zone}) is another one",
+        f"add time_zone={zone} to the DSN, or time_zone=+00:00 if your application uses UTC",
+    )
+
+
 async def check_handler_tables(lane: Lane) -> None:
-    """Log a warning if there are tables without rollback. Raises NotCommitted."""
+    """Warn of tables without rollback, and of another time zone. Raises NotCommitted and DatabaseRefused."""
+    if zones := await lane.read(other_time_zone, budget_s=CALL_S):
+        _log.warning("time zones differ", reason=zones[0], todo=zones[1])
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
 

@@ -14,6 +14,8 @@ because it can silently continue without encryption.
 `ssl_cert` and `ssl_key` are the client's own certificate and its key, for accounts with REQUIRE X509. They have the
 names of the MySQL client's options, and turn TLS on like `ssl_ca`.
 
+`time_zone` (`+08:00`, `Asia/Shanghai`, `SYSTEM`) is the zone for the statements of a handler. Ours always use UTC.
+
 A program that runs for months connects many times. If its DSN is in a file, each new connection takes the user and the
 password that the file has then. So they can be replaced without a restart.
 """
@@ -30,7 +32,8 @@ from urllib.parse import parse_qsl, quote, unquote
 from orbit.network.trust import ClientCertificate
 
 DEFAULT_PORT = 3306
-_OPTIONS = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode")
+_OPTIONS = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "time_zone")
+_ZONE = re.compile(r"[+-]\d\d?:[0-5]\d|[A-Za-z][\w/+-]{0,63}", re.ASCII)
 _HALF_ENCODED = re.compile("%(?![0-9A-Fa-f]{2})")
 _log = logging.getLogger(__name__)
 
@@ -112,6 +115,7 @@ class DSN:
     database: str | None
     ssl: SSLOptions = SSLOptions()
     _account: Account | None = field(default=None, repr=False, compare=False)
+    time_zone: str | None = None
 
     @classmethod
     def parse(
@@ -145,12 +149,14 @@ class DSN:
         if "@" in account or ":" in password:
             raise InvalidDSN(source, "percent-encode @ as %40 and : as %3A in the user name and password")
         user, password = _decode(user, source), _password(password, source)
+        options = _options(query, source)
         return cls(
             hosts=tuple(_host(address, source) for address in addresses.split(",")),
             user=user,
             password=password,
             database=_database(path, source, required=require_database),
-            ssl=_ssl(query, source),
+            ssl=_ssl(options, source),
+            time_zone=_time_zone(options, source),
             _account=None if again is None else Account(again, source, user, password),
         )
 
@@ -190,6 +196,8 @@ class DSN:
             options.append(f"ssl_cert={quote(self.ssl.own.certificate)}&ssl_key={quote(self.ssl.own.key)}")
         if self.ssl.mode is not SSLMode.DISABLED:
             options.append(f"ssl_mode={self.ssl.mode}")
+        if self.time_zone is not None:
+            options.append(f"time_zone={quote(self.time_zone)}")
         return text + ("?" + "&".join(options) if options else "")
 
 
@@ -236,7 +244,7 @@ def _database(path: str, source: str, *, required: bool) -> str | None:
     return name or None
 
 
-def _ssl(query: str, source: str) -> SSLOptions:
+def _options(query: str, source: str) -> dict[str, str]:
     options: dict[str, str] = {}
     try:
         pairs = parse_qsl(query, keep_blank_values=True, strict_parsing=bool(query), errors="strict")
@@ -248,6 +256,19 @@ def _ssl(query: str, source: str) -> SSLOptions:
         if name in options or not value:
             raise InvalidDSN(source, f"{name} is empty or given twice")
         options[name] = value
+    return options
+
+
+def _time_zone(options: dict[str, str], source: str) -> str | None:
+    if "time_zone" not in options:
+        return None
+    zone = options["time_zone"].replace(" ", "+")  # in a query, a plain + means a space
+    if not _ZONE.fullmatch(zone):
+        raise InvalidDSN(source, "time_zone must be an offset such as +08:00, a name such as Asia/Shanghai, or SYSTEM")
+    return zone
+
+
+def _ssl(options: dict[str, str], source: str) -> SSLOptions:
     ca = options.get("ssl_ca")
     own = None
     if "ssl_cert" in options and "ssl_key" in options:

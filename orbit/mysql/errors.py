@@ -198,6 +198,19 @@ def classify(stage: Stage, errno: int | None) -> Kind:
     return Kind.RECONNECT if 2000 <= errno <= 2999 else Kind.BACK_OFF
 
 
+_OWN_LIMITS: Final = frozenset({1038, 3024})
+"""The statement itself needs too much memory for sorting, or more time than its hint allows."""
+
+
+def classify_application(errno: int | None) -> Kind:
+    """Return the meaning of an error of a user's statement. DATA means that it is the statement's own fault.
+
+    Such a statement can raise any number, so only known outages and conflicts between transactions pass.
+    """
+    kind = Kind.RECONNECT if errno is None else _WORKING.get(errno, Kind.DATA)
+    return kind if kind.passes and errno not in _OWN_LIMITS else Kind.DATA
+
+
 def keeps_connection(errno: int | None) -> bool:
     """Return whether the connection can still be used after a statement failed with `errno`."""
     if errno is None or errno in _CLOSES_CONNECTION or errno in _DENIED:

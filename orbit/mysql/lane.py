@@ -90,6 +90,7 @@ class Lane:
         self._hosts = Hosts(dsn.hosts) if hosts is None else hosts
         self._dialer = Dialer(dsn, times, self._hosts, name=name, only_reads=only_reads)
         self._only_reads = only_reads
+        self._time_zone = dsn.time_zone
         self._connection: Connection | None = None
         self._generation = 0
         self._opened_at = 0.0
@@ -216,7 +217,7 @@ class Lane:
     async def _begin(self, deadline: float) -> Transaction:
         connection = await self._ready(deadline)
         self.stage = Stage.WORKING
-        return Transaction(connection, self._times, autocommit=self._only_reads)
+        return Transaction(connection, self._times, autocommit=self._only_reads, time_zone=self._time_zone)
 
     async def _perform(
         self, transaction: Transaction, work: Callable[[Transaction], Awaitable[T]], deadline: float
@@ -253,6 +254,8 @@ class Lane:
             error = caught
         if error is not None or connection.in_transaction:
             self._drop()
+        elif transaction.ran_application:
+            await self._leave()
         if error is not None and not isinstance(error, Exception):
             raise error
 

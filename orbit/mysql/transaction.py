@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from orbit.mysql.connection.driver import Connection, Result, errno_of
+from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
+from orbit.mysql.connection.session import READ_APPLICATION, SET_BACK, Application
 from orbit.mysql.errors import (
     DatabaseError,
     DuplicateKey,
@@ -15,15 +16,18 @@ from orbit.mysql.errors import (
     Stage,
     StatementFailed,
     classify,
+    classify_application,
     keeps_connection,
 )
 from orbit.mysql.literals import Unsendable
-from orbit.mysql.statement import Parameter, Source, statement_of
+from orbit.mysql.statement import Parameter, Source, Statement, statement_of
 
 if TYPE_CHECKING:
     from orbit.mysql.times import LaneTimes
 
 _LOCK_WAIT_TIMEOUT: Final = 1205
+
+CANCELLED: Final = "a statement was cancelled"
 
 _NO_PARAMETERS: Final[Mapping[str, Parameter]] = MappingProxyType({})
 
@@ -64,10 +68,16 @@ class Transaction:
     rolls back even if `work` has caught the error.
     """
 
-    def __init__(self, connection: Connection, times: LaneTimes, *, autocommit: bool = False) -> None:
+    def __init__(
+        self, connection: Connection, times: LaneTimes, *, autocommit: bool = False, time_zone: str | None = None
+    ) -> None:
         self._connection = connection
         self._times = times
         self._autocommit = autocommit
+        self.time_zone = time_zone
+        self._as_application = False
+        self.ran_application = False
+        """Whether it has run a user's statement, which can leave what no ROLLBACK removes, such as a named lock."""
         self._began = False
         self._sending = False
         self._ended = False
@@ -128,6 +138,7 @@ class Transaction:
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
     ) -> list[tuple[Any, ...]]:
         """Run the last query of a `read`, and roll back in the same round trip. Raises the exceptions of `execute`."""
+        await self._set_back()
         sql = self._sql(statement, parameters)
         (answer,) = await self._answers([sql], then=() if self._autocommit else (b"ROLLBACK",))
         self.rolled_back = self._ended = True
@@ -142,7 +153,56 @@ class Transaction:
         statement. A cancellation closes the connection.
         """
         self._refuse_if_over()
+        await self._set_back()
         return await self._answers([self._sql(*one) for one in asked], duplicate_ok=duplicate_ok)
+
+    async def application(self) -> Application:
+        """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""
+        if self._connection.application is None:
+            (row,) = await self.fetch(Statement(READ_APPLICATION))
+            self._connection.application = Application(*row)
+        return self._connection.application
+
+    async def run_as_application(self, sql: bytes) -> Result:
+        """Run a user's statement with the settings of their application. The caller ensures that it cannot commit.
+
+        It has no time limit. Raises the driver's exceptions, which contain values, and StatementFailed. After
+        an error that has only undone the statement, `failure` stays None and the transaction goes on. A cancellation
+        closes the connection.
+        """
+        self._refuse_if_over()
+        if not self._as_application:
+            application = await self.application()
+            self._as_application = self.ran_application = True
+            await self._exchange(application.set_statement(self.time_zone).encode())
+        self._sending = True
+        try:
+            result = await self._connection.send(sql)
+        except BaseException as error:
+            self._sending = False
+            await self._judge(error)
+            raise
+        self._sending = False
+        self._check(result)
+        return result
+
+    async def _judge(self, error: BaseException) -> None:
+        """Find out whether the transaction has survived the error of a user's statement."""
+        errno = errno_of(error)
+        if not from_driver(error):
+            self._connection.drop()
+            unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
+            self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
+        elif classify_application(errno).passes:
+            self._doomed_by(error, duplicate_ok=False)
+        else:
+            # An error packet does not say whether the transaction is still open. The next OK packet does.
+            await self._exchange(b"DO 0")
+
+    async def _set_back(self) -> None:
+        if self._as_application:
+            await self._exchange(SET_BACK.encode())
+            self._as_application = False
 
     async def _answers(
         self, texts: Sequence[bytes], then: Sequence[bytes] = (), *, duplicate_ok: bool = False
@@ -207,6 +267,7 @@ class Transaction:
         """Run the actions from `before_commit` in order. Only for the lane."""
         for action in self._before_commit:
             await action()
+        await self._set_back()
 
     def when_over(self, action: Callable[[Stage], None]) -> None:
         """Call `action` once when the transaction is over, however it ends, also if its caller was cancelled.
@@ -234,7 +295,11 @@ class Transaction:
 
     async def _send(self, statement: Source, parameters: Mapping[str, Parameter], *, duplicate_ok: bool) -> Result:
         self._refuse_if_over()
-        sql = self._sql(statement, parameters)
+        await self._set_back()
+        return await self._exchange(self._sql(statement, parameters), duplicate_ok=duplicate_ok)
+
+    async def _exchange(self, sql: bytes, *, duplicate_ok: bool = False) -> Result:
+        self._refuse_if_over()
         self.statements += 1
         error: BaseException | None = None
         self._sending = True

@@ -30,6 +30,7 @@ from receiver.startup import (
     database_checks,
     look,
     look_at_quarantine,
+    other_time_zone,
     tables_without_rollback,
 )
 
@@ -143,12 +144,22 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None) -> AsyncIterator
                 yield Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
-        has_handler = settings is not None and settings.handler is not None
-        if has_handler and (tables := await lane.read(tables_without_rollback, budget_s=CALL_S)):
-            detail = f"MySQL cannot roll back changes of {tables}"
-            yield Check(state=State.WARNING, check="your function", detail=detail, advice=USE_INNODB)
+        if settings is not None and settings.handler is not None:
+            async for found in _handler(lane):
+                yield found
     finally:
         await lane.close()
+
+
+async def _handler(lane: Lane) -> AsyncIterator[Check]:
+    if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
+        detail = f"MySQL cannot roll back changes of {tables}"
+        yield Check(state=State.WARNING, check="your function", detail=detail, advice=USE_INNODB)
+    try:
+        if zones := await lane.read(other_time_zone, budget_s=CALL_S):
+            yield Check(state=State.WARNING, check="your function", detail=zones[0], advice=zones[1])
+    except DatabaseRefused as error:
+        yield Check(state=State.FAILED, check="your function", detail=str(error))
 
 
 def _about(error: DatabaseError, dsn: DSN) -> str | UnsetType:

@@ -20,7 +20,8 @@ from pymysql.err import Error, InternalError, OperationalError
 from pymysql.protocol import MysqlPacket
 
 from orbit.mysql.connection.account import user_named
-from orbit.mysql.connection.results import decoder_of, read_row
+from orbit.mysql.connection.results import decoder_of, describe, read_row
+from orbit.mysql.connection.session import Application
 from orbit.network.connect import connect
 
 with user_named():
@@ -64,7 +65,10 @@ class _Result(MySQLResult):  # type: ignore[misc]  # - aiomysql ships no types
 
     async def _get_descriptions(self) -> None:
         connection = self.connection
-        self.converters = [decoder_of(await connection.read_data()) for _ in range(self.field_count)]
+        columns = [await connection.read_data() for _ in range(self.field_count)]
+        self.converters = list(map(decoder_of, columns))
+        if connection.application is not None:
+            self.description = tuple(map(describe, columns))
         if not MysqlPacket(await connection.read_data(), connection.encoding).is_eof_packet():
             raise InternalError("the columns of a result did not end")
 
@@ -97,6 +101,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
 
     _writer: asyncio.StreamWriter | None
     _reader: Any
+    application: Application | None = None
+    """Known once the connection has been prepared for a user's statements."""
 
     def __init__(self, **options: Any) -> None:
         # Like SQLAlchemy, use FOUND_ROWS: an UPDATE counts the matched rows. Triggers could influence the changed rows.
@@ -243,6 +249,11 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         if self._ssl_context is not None and not self.server_capabilities & CLIENT.SSL:
             raise Refused("the server offers no TLS")
         await super()._request_authentication()
+
+
+def from_driver(error: BaseException) -> bool:
+    """Return whether an exception is about the server or the connection, and not about a value."""
+    return isinstance(error, Error | OSError)
 
 
 def errno_of(error: BaseException) -> int | None:

@@ -56,6 +56,12 @@ def decoder_of(description: bytes) -> Decoder:
     return lambda data: convert(data.decode("ascii"))
 
 
+@lru_cache(maxsize=4096)
+def describe(description: bytes) -> tuple[Any, ...]:
+    """Return what a DB-API cursor says about a column."""
+    return tuple(FieldDescriptorPacket(description, "utf8").description())
+
+
 def read_row(data: bytes, columns: Sequence[Decoder]) -> tuple[Any, ...]:
     """Read one row. NULL is None."""
     row: list[Any] = []

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from orbit.mysql.literals import literal
+
 SQL_MODE: Final = (
     "ONLY_FULL_GROUP_BY,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO,"
     "NO_ENGINE_SUBSTITUTION,NO_BACKSLASH_ESCAPES"
@@ -71,6 +73,51 @@ READING: Final = (
     Setting("transaction_read_only", "1", "with 0, a write by mistake would be committed at once"),
 )
 """The different settings of a connection that only reads."""
+
+
+_APPLICATION_CHOOSES: Final = (
+    "max_sort_length",
+    "cte_max_recursion_depth",
+    "div_precision_increment",
+    "default_week_format",
+    "lc_time_names",
+    "block_encryption_mode",
+)
+"""They change what an expression means, but not whether a transaction is whole."""
+
+READ_APPLICATION: Final = "SELECT @@GLOBAL.sql_mode, @@SESSION.max_allowed_packet, DATABASE(), VERSION()"
+
+
+class Application(NamedTuple):
+    """The session that a user's application has on this server. Their SQL must mean the same on our connection."""
+
+    sql_mode: str
+    max_allowed_packet: int
+    database: str | None
+    version: str
+
+    @property
+    def doubles_quotes(self) -> bool:
+        """Whether a backslash is an ordinary character in strings."""
+        return "NO_BACKSLASH_ESCAPES" in self.sql_mode
+
+    def set_statement(self, time_zone: str | None) -> str:
+        """Return the statement that changes our session into this one. `SET_BACK` undoes it."""
+        chosen = {
+            "sql_mode": literal(self.sql_mode),
+            # This also chooses the default collation, as the SET NAMES of a driver does.
+            "character_set_connection": "'utf8mb4'",
+            "time_zone": literal(time_zone or "+00:00"),
+            **dict.fromkeys(_APPLICATION_CHOOSES, "DEFAULT"),
+        }
+        return "SET " + ", ".join(f"SESSION {name} = {value}" for name, value in chosen.items())
+
+
+SET_BACK: Final = "SET " + ", ".join(
+    f"SESSION {one.name} = {one.value}"
+    for one in SETTINGS
+    if one.name in {"sql_mode", "collation_connection", "time_zone", *_APPLICATION_CHOOSES}
+)
 
 
 def settings(*, idle_s: int, row_lock_s: int, metadata_lock_s: int) -> tuple[Setting, ...]:

@@ -19,7 +19,6 @@ from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, HandlerFailed
 from tests.support.receiver import business
 from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -119,37 +118,6 @@ async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> Non
     assert len(orders.inbox()) == len(orders.views()) == len(events) - 1
 
 
-STATEMENTS: dict[str, Any] = {
-    "commit": "COMMIT",
-    "ddl": "CREATE TABLE another (id INT)",
-    "unknown table": "INSERT INTO missing VALUES (1)",
-    "empty": " ",
-    "missing parameter": "SELECT :a",
-}
-
-
-@pytest.mark.parametrize("statement", STATEMENTS.values(), ids=STATEMENTS)
-@pytest.mark.parametrize("catches", [True, False], ids=["caught", "raised"])
-async def test_a_statement_that_fails_or_could_commit_stores_nothing(
-    orders: Bench, statement: str, *, catches: bool
-) -> None:
-    async def careless(transaction: Transaction, event: Event) -> None:
-        await business.on_result(transaction, event)
-        try:
-            await transaction.execute(statement)
-        except Exception:
-            if not catches or statement.strip() in {"", "COMMIT"} or "CREATE" in statement or ":a" in statement:
-                raise
-
-    async with store_with(orders, careless) as store:
-        with pytest.raises(HandlerFailed) as failure:
-            await store.apply(an_event(1))
-
-    # The line in this file, and not the one of the library that it called.
-    assert failure.value.line.startswith(f"{__file__}:")
-    assert (orders.inbox(), orders.views(), counted(orders)) == ([], [], {})
-
-
 async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench) -> None:
     async def unlucky(transaction: Transaction, _: Event) -> None:
         await transaction.fetch("SELECT task_id FROM orders WHERE task_id = 'held' FOR UPDATE NOWAIT")
@@ -244,37 +212,4 @@ async def test_the_consumer_calls_it(
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
 
-    assert counted(orders) == dict.fromkeys(tasks, 1)
-
-
-async def test_a_handler_that_fails_for_every_event_is_an_outage_that_spends_few_attempts(
-    orders: Bench, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
-) -> None:
-    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=orders.dsns.admin)
-    subscription_id = await subscribe(api)
-    given = {
-        **variables,
-        "ORBIT_SUBSCRIPTION_ID": subscription_id,
-        "RECEIVER_HANDLER": HANDLER,
-        "RECEIVER_HTTP": "127.0.0.1:0",
-    }
-    orders.sql("RENAME TABLE orders TO hidden")
-    tasks = [await cancelled_task(api) for _ in range(8)]
-    async with ReceiverProcess("consume", variables=given) as process:
-        await process.logged(message("handler still fails"))
-        (monitoring,) = await process.logged(message("monitoring"))
-        (status,) = await ran(f"status --json --http {monitoring['address']}", variables=given)
-        (problem,) = [one for one in status.objects[0]["problems"] if one.startswith("receiver:")]
-        assert problem.startswith("receiver: handler: your handler fails: StatementFailed with MySQL error 1146 at ")
-        assert f"{business.__file__}:" in problem
-        tasks += [await cancelled_task(api) for _ in range(8)]
-        orders.sql("RENAME TABLE hidden TO orders")
-        rows = await until_deliveries(
-            platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows] == ["ACKED"] * len(tasks)
-        )
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
-
-    assert max(row["attempts"] for row in rows) <= 3
-    assert {row["attempts"] for row in rows[8:]} == {1}, "events that came during the outage lost no attempt"
     assert counted(orders) == dict.fromkeys(tasks, 1)

@@ -1,0 +1,6 @@
+"""SQLAlchemy for a handler, on the transaction of its event.
+
+transaction   what the handler gets: an AsyncConnection, an AsyncSession, `execute` and `fetch`
+dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
+guard         which statements may leave
+"""

@@ -1,0 +1,106 @@
+"""Decide whether the final text of a handler's statement may be sent. No I/O.
+
+Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can (MySQL manual,
+"Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
+Functions and triggers need no check, because MySQL does not let them end a transaction.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Final
+
+_CHANGES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
+_ALLOWED: Final = frozenset(
+    {*_CHANGES, "SELECT", "WITH", "TABLE", "VALUES", "DO", "SHOW", "DESCRIBE", "DESC", "EXPLAIN"}
+)
+
+ENDS: Final = "the receiver ends the transaction: return to commit, raise to roll back, or use begin_nested()"
+_DDL: Final = "DDL commits the transaction: change tables in a migration"
+_REASONS: Final = {
+    **dict.fromkeys(("COMMIT", "ROLLBACK", "BEGIN", "START", "XA"), ENDS),
+    **dict.fromkeys(("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"), _DDL),
+    "CALL": "a procedure can commit the transaction: run its statements, or make it a stored function",
+    "SET": "other events share the connection's settings: only @variables may be set; see the hint SET_VAR",
+}
+
+_FIRST_WORD: Final = re.compile(r"[\s(]*(\w*)")
+_SAVEPOINT: Final = re.compile(
+    r"(?:(?P<new>SAVEPOINT)|RELEASE\s+SAVEPOINT|ROLLBACK(?:\s+WORK)?\s+TO(?:\s+SAVEPOINT)?)\s+`?(?P<name>\w+)`?",
+    re.ASCII,
+)
+_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
+_PARENTHESES: Final = re.compile(r"\([^()]*\)")
+_USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
+_PLAIN_NAME: Final = re.compile(r"`\w+`", re.ASCII)
+_PLAIN_VERSIONED: Final = re.compile(r"/\*![\w\s]*\*/")
+
+
+class NotAllowed(ValueError):
+    """A handler may not do this. The message is a fixed text, without any part of a statement."""
+
+
+class Guard:
+    """Checks the statements of one call of a handler, for a session with `sql_mode`."""
+
+    def __init__(self, sql_mode: str) -> None:
+        self._opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
+        self._savepoints: set[str] = set()
+
+    def check(self, sql: str) -> None:
+        """Raise NotAllowed unless `sql` is one statement that leaves the transaction and other events alone."""
+        code = self._opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
+        if ";" in code:
+            raise NotAllowed("a text has several statements: execute them one by one")
+        if "FILE" in code and _FILE.search(code):
+            raise NotAllowed("a file cannot be rolled back: write a row instead")
+        first = found[1] if (found := _FIRST_WORD.match(code)) else ""
+        if first in _ALLOWED or (first == "SET" and _sets_user_variables(code)):
+            return
+        savepoint = _SAVEPOINT.fullmatch(code)
+        if savepoint is None:
+            if first in _REASONS:
+                raise NotAllowed(f"{first} is refused, because {_REASONS[first]}")
+            raise NotAllowed(f"a statement must be a query, {', '.join(_CHANGES)}, or about a savepoint")
+        if savepoint["new"]:
+            self._savepoints.add(savepoint["name"])
+        elif savepoint["name"] not in self._savepoints:
+            # Events share a transaction, so this could undo the rows of an earlier one.
+            raise NotAllowed("the savepoint was not set for this event")
+
+
+@cache
+def _opaque(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
+    """Return the pattern of strings, quoted names and comments. One that does not end reaches to the text's end."""
+
+    def quoted(mark: str, *, escapes: bool) -> str:
+        return rf"{mark}(?:[^{mark}\\]++|\\.)*+{mark}?" if escapes else f"{mark}[^{mark}]*+{mark}?"
+
+    parts = (
+        quoted("'", escapes=backslashes),
+        quoted('"', escapes=backslashes and not ansi),
+        quoted("`", escapes=False),
+        r"(?:#|--(?=[\x00-\x20\x7f]|\Z))[^\n]*+",
+        r"/\*.*?(?:\*/|\Z)",
+    )
+    return re.compile("|".join(parts), re.DOTALL)
+
+
+def _blanked(found: re.Match[str]) -> str:
+    text = found[0]
+    if text[0] in "'\"`":
+        return text if _PLAIN_NAME.fullmatch(text) else "?"
+    if not text.startswith("/*!"):
+        return " "
+    # Whether MySQL runs this comment depends on its version. So it must not matter for where the statement ends.
+    if not _PLAIN_VERSIONED.fullmatch(text):
+        raise NotAllowed("MySQL runs the text of a /*! comment: write it without the comment")
+    return f" ? {text[3:-2]} "
+
+
+def _sets_user_variables(code: str) -> bool:
+    removed = 1
+    while removed:
+        code, removed = _PARENTHESES.subn("", code)
+    return _USER_VARIABLES.fullmatch(code) is not None

@@ -1,0 +1,235 @@
+"""A handler has real SQLAlchemy, but cannot end its transaction or leave anything to another event."""
+
+import asyncio
+import sys
+from contextlib import suppress
+from datetime import datetime, timedelta, timezone
+from functools import partial
+
+import pytest
+from sqlalchemy import MetaData, String, Table, insert, select, text
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+from sqlalchemy.orm import DeclarativeBase, mapped_column
+from sqlalchemy.schema import CreateTable
+
+from orbit.mysql.dsn import DSN
+from orbit.mysql.errors import Kind, NotCommitted
+from receiver.handler import call_handler
+from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.store import Store
+from receiver.startup import DatabaseRefused, other_time_zone
+from tests.support.receiver.bench import NAME
+from tests.support.wire.events import QUEUE, an_event, an_id
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Note(Base):
+    __tablename__ = "notes"
+    name = mapped_column(String(64), primary_key=True)
+
+
+def add(name):
+    return insert(Note).values(name=name)
+
+
+@pytest.fixture
+def lane(receiver):
+    receiver.sql("CREATE TABLE notes (name VARCHAR(64) PRIMARY KEY)")
+    return receiver.lane(receiver.dsns.admin)
+
+
+async def apply(lane, handler, number=1, **members):
+    store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
+    return await store.apply(an_event(number, task_id=an_id(number, kind="c"), **members))
+
+
+def notes(receiver):
+    return {row["name"] for row in receiver.sql("SELECT name FROM notes")}
+
+
+async def failed_flush(tx):
+    tx.session.add_all([Note(name="second"), Note(name="first")])
+    await tx.session.flush()
+
+
+async def forgotten_await(tx):
+    tx.session.execute(add("second"))
+
+
+async def unfinished_task(tx):
+    tx.task = asyncio.create_task(tx.execute("DO SLEEP(0.1)"))
+    tx.task.add_done_callback(lambda task: task.exception())
+    await asyncio.sleep(0)
+
+
+TEXTS = [
+    "COMMIT",
+    "/* SELECT */ commit",
+    "-- SELECT\nCOMMIT",
+    "/*!COMMIT*/",
+    "/*!99999 SELECT */ COMMIT",
+    "SELECT 1; COMMIT",
+    r"SELECT '\''; COMMIT -- '",
+    "SELECT 1--1; COMMIT",
+    "CALL p()",
+    "SET @a = (1), autocommit = 1",
+    "LOCK TABLES notes WRITE",
+    "ROLLBACK",
+    " ",
+]
+REFUSED = {
+    **{sql: lambda tx, sql=sql: tx.connection.exec_driver_sql(sql) for sql in TEXTS},
+    "text": lambda tx: tx.execute(text("COMMIT")),
+    "ddl": lambda tx: tx.execute(CreateTable(Note.__table__, if_not_exists=True)),
+    "drop_all": lambda tx: tx.connection.run_sync(Base.metadata.drop_all),
+    "raw cursor": lambda tx: tx.connection.run_sync(lambda sync: sync.connection.cursor().execute("COMMIT")),
+    "connection.commit": lambda tx: tx.connection.commit(),
+    "connection.rollback": lambda tx: tx.connection.rollback(),
+    "root commit": lambda tx: tx.connection.get_transaction().commit(),
+    "root rollback": lambda tx: tx.connection.get_transaction().rollback(),
+    "session.commit": lambda tx: tx.session.commit(),
+    "session.rollback": lambda tx: tx.session.rollback(),
+    "session.close": lambda tx: tx.session.close(),
+    "forgotten await": forgotten_await,
+}
+FAILING = {
+    "unknown table": lambda tx: tx.execute("INSERT INTO missing VALUES (1)"),
+    "failed flush": failed_flush,
+    "own timeout": lambda tx: asyncio.wait_for(tx.execute("DO SLEEP(0.2)"), 0.05),
+    "unfinished task": unfinished_task,
+}
+
+
+@pytest.mark.parametrize("caught", [(Exception,), ()], ids=["caught", "raised"])
+async def test_what_could_store_an_event_without_its_rows_stores_nothing(receiver, lane, caught):
+    receiver.sql("CREATE PROCEDURE p() COMMIT")
+    for name, mistake in (REFUSED | FAILING).items():
+
+        async def handler(tx, _, mistake=mistake):
+            await tx.execute(add("first"))
+            with suppress(*caught):
+                await mistake(tx)
+
+        with pytest.raises(HandlerFailed) as failure:
+            await apply(lane, handler)
+
+        assert failure.value.line.startswith(f"{__file__}:"), name
+        assert name in FAILING or (failure.value.exception == "NotAllowed" and failure.value.reason), name
+        assert (receiver.inbox(), receiver.views(), notes(receiver)) == ([], [], set()), name
+
+
+async def test_whatever_a_handler_raises_is_its_failure(lane):
+    async def exits(*_):
+        sys.exit(3)
+
+    async def cancels(*_):
+        raise asyncio.CancelledError
+
+    async def too_long(tx, _):
+        tx.session.add(Note(name="secret" * 20))
+
+    for handler, errno in ((exits, None), (cancels, None), (too_long, 1406)):
+        with pytest.raises(HandlerFailed) as failure:
+            await apply(lane, handler)
+        assert failure.value.errno == errno
+        assert failure.value.line.startswith(f"{__file__}:")
+        assert "secret" not in str(failure.value)
+
+
+async def test_a_lost_connection_is_not_its_failure_even_if_it_is_caught(receiver, lane):
+    async def handler(tx, _):
+        receiver.sql("KILL %s", await tx.connection.scalar(text("SELECT CONNECTION_ID()")))
+        with suppress(Exception):
+            async with tx.session.begin_nested():
+                tx.session.add(Note(name="lost"))
+
+    with pytest.raises(NotCommitted) as error:
+        await apply(lane, handler)
+    assert error.value.kind is Kind.RECONNECT
+
+
+async def test_what_applications_do_with_sqlalchemy_works(receiver, lane):
+    async def handler(tx, _):
+        assert isinstance(tx.connection, AsyncConnection)
+        assert isinstance(tx.session, AsyncSession)
+        async with tx.session.begin():
+            tx.session.add(Note(name="begin"))
+        await asyncio.gather(tx.execute(add("a")), tx.execute("/* ; */ INSERT INTO notes VALUES ('; COMMIT');"))
+        with pytest.raises(IntegrityError):
+            await tx.connection.execute(add("a"))
+        with suppress(IntegrityError):
+            async with tx.session.begin_nested():
+                await tx.session.execute(add("undone"))
+                tx.session.add(Note(name="a"))
+        reflected = await tx.connection.run_sync(lambda sync: Table("notes", MetaData(), autoload_with=sync))
+        assert len([row async for row in await tx.connection.stream(select(reflected))]) == 3
+        await tx.session.run_sync(lambda sync: sync.add(Note(name="flushed")))
+
+    await apply(lane, handler)
+    assert notes(receiver) == {"begin", "a", "; COMMIT", "flushed"}
+
+
+async def test_strings_take_lists_and_store_times_in_utc(lane):
+    noon = datetime(2026, 1, 1, 12, tzinfo=timezone(timedelta(hours=8)))
+
+    async def handler(tx, _):
+        for sql in ("SELECT 'b''' IN (:all)", "SELECT 'b''' IN :all", text("SELECT 'b''' IN (:all)")):
+            assert await tx.fetch(sql, {"all": ["a", "b'"]}) == [(1,)]
+        assert await tx.fetch("SELECT HOUR(:noon)", {"noon": noon}) == [(4,)]
+
+    assert (await apply(lane, handler)).applied
+
+
+async def test_nothing_of_one_event_reaches_another(receiver, lane):
+    kept = []
+
+    async def first(tx, _):
+        kept.append(tx)
+        await tx.execute("SAVEPOINT early")
+        await tx.execute("SET @left = GET_LOCK(DATABASE(), 0)")
+
+    for second in (lambda tx, _: tx.execute("ROLLBACK TO early"), lambda *_: kept[-1].execute(add("late"))):
+
+        async def both(transaction, second=second):
+            await call_handler(first, transaction, an_event(1))
+            await call_handler(second, transaction, an_event(2))
+
+        with pytest.raises(HandlerFailed, match="NotAllowed"):
+            await lane.run(both, budget_s=30)
+        assert receiver.sql("SELECT GET_LOCK(DATABASE(), 10) AS got") == [{"got": 1}]
+
+    async def clean(tx, _):
+        assert await tx.fetch("SELECT @left") == [(None,)]
+
+    await apply(lane, clean)
+    ours = await lane.read(lambda tx: tx.fetch(text("SELECT :text, 'a' = 'A'"), {"text": r"\n"}), budget_s=30)
+    assert ours == [(r"\n", 0)]
+
+
+async def test_another_time_zone_is_noticed_and_the_dsn_chooses_it(receiver, lane):
+    def zoned(zone):
+        return receiver.lane(DSN.parse(f"{receiver.dsns.admin.render()}?time_zone={zone}"))
+
+    async def offset(tx, _):
+        await tx.execute("INSERT INTO notes VALUES (TIMESTAMPDIFF(HOUR, UTC_TIMESTAMP(), NOW()))")
+
+    (before,) = receiver.sql("SELECT @@GLOBAL.time_zone AS zone")
+    try:
+        receiver.sql("SET GLOBAL time_zone = '+00:00'")
+        assert await lane.read(other_time_zone, budget_s=30) is None
+        receiver.sql("SET GLOBAL time_zone = '+08:00'")
+        assert "time_zone=+08:00" in (await lane.read(other_time_zone, budget_s=30))[1]
+        assert await zoned("+08:00").read(other_time_zone, budget_s=30) is None
+        await apply(lane, offset, 1)
+        await apply(zoned("+08:00"), offset, 2)
+    finally:
+        receiver.sql("SET GLOBAL time_zone = %s", before["zone"])
+
+    assert notes(receiver) == {"0", "8"}
+    assert receiver.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
+    with pytest.raises(DatabaseRefused, match="Nowhere/Land"):
+        await zoned("Nowhere/Land").read(other_time_zone, budget_s=30)
