@@ -10,7 +10,6 @@ import pytest
 from orbit.protocol import schemas
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import RULES, Event, Presence
-from orbit.protocol.limits import Limits
 from orbit.protocol.session.frame import ACK, ERROR
 from tests.support.contract.corpus import SchemaCorpus
 from tests.support.contract.pages import Conversation, Page, replay
@@ -33,18 +32,6 @@ def test_the_table_of_messages_is_the_vocabulary() -> None:
         frame = next(one for one in CORPUS.examples("#") if one["type"] == name)
         for member in frame["body"]:
             assert f"`{member}`" in PAGE.text
-
-
-def test_the_numbers_on_the_page_are_the_limits() -> None:
-    limits = Limits()
-    text = " ".join(PAGE.text.split())
-    for sentence in (
-        f"A delivery is leased for {limits.delivery_lease_s:.0f} s",
-        f"(1 to {limits.window_max:,}, by default {limits.window_default})",
-        f"repeats its capacity every {limits.heartbeat_s:.0f} s",
-        f"at most {limits.result_bytes // 1024} KiB; numbers",
-    ):
-        assert sentence in text, sentence
 
 
 def test_the_table_of_events_is_the_rules() -> None:

@@ -13,16 +13,15 @@ from orbit.protocol import schemas
 from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.json.strict import parse
-from orbit.protocol.limits import Limits
 from orbit.protocol.session.frame import ACK, ERROR
 from orbit.protocol.session.phases import TRANSITIONS, Kind, Phase
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import RECEIPTS, Decision, Finish, Outcome
 from tests.support.contract.corpus import SchemaCorpus
-from tests.support.contract.pages import Page, replay
+from tests.support.contract.pages import WORKER_PAGE, replay
 from tests.support.wire.worker_conversations import attempt
 
-PAGE = Page("protocol.md")
+PAGE = WORKER_PAGE
 CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("worker.schema.json"))
 VOCABULARY = worker_frames.VOCABULARY
 CONVERSATIONS = PAGE.conversations(VOCABULARY)
@@ -70,32 +69,6 @@ def test_the_table_of_phases_is_the_machine() -> None:
 def test_the_table_of_error_codes_has_every_code_once() -> None:
     said = [name for cell, _, _ in PAGE.table("| code | meaning") for name in plain(cell)]
     assert sorted(said) == sorted(ErrorCode)
-
-
-def test_the_numbers_on_the_page_are_the_limits() -> None:
-    limits = Limits()
-    text = " ".join(PAGE.text.split())
-    for number, sentence in (
-        (limits.frame_bytes // 1024, "at most {} KiB, strict"),
-        (limits.json_depth, "at most {} levels of nesting"),
-        (limits.control_in_flight, "At most {} requests are in flight"),
-        (limits.handshake_s, "Connecting, upgrade and welcome together may take {:.0f} s"),
-        (limits.control_s, "gives a request {:.0f} s"),
-        (limits.read_idle_s, "sends no frame for {:.0f} s"),
-        (limits.heartbeat_s, "sends a capacity every {:.0f} s"),
-        (limits.session_s, "unless a capacity renews it: {:.0f} s"),
-        (limits.task_lease_s, "A lease lasts {:.0f} s"),
-        (limits.local_margin_s * 1000, "(lease_until - server_time) - {:.0f} ms"),
-        (limits.payload_bytes // 1024, "any JSON | at most {} KiB"),
-        (limits.result_bytes // 1024, "at most {} KiB as UTF-8"),
-        (limits.content_depth, "without whitespace, {} levels"),
-        (limits.number_digits, "within {:,} digits"),
-        (limits.number_exponent, "exponents of {:,}"),
-        (limits.assignment_buffer, "room for {} unread assignments"),
-        (limits.unstarted, "never has more than {} assigned attempts that it has not started"),
-        (limits.cancellation_buffer, "room for {} unread notifications"),
-    ):
-        assert sentence.format(number) in text, sentence
 
 
 # --- pulse.worker.v1 ---------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The README's way from an empty MySQL server to a running receiver, followed to the letter."""
+"""The ways to a running receiver in the README and in docs/receiver.md, followed to the letter."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
 
-SECTION = (ROOT / "README.md").read_text().split("## Run the receiver\n", 1)[1].split("\n## ", 1)[0]
+SECTION = (ROOT / "docs/receiver.md").read_text().split("## Run the receiver\n", 1)[1].split("\n## ", 1)[0]
 SQL, PREPARE, CONSUME = re.findall(r"```(?:sql|sh)\n(.*?)```", SECTION, re.DOTALL)[:3]
 
 
@@ -92,3 +93,31 @@ async def test_a_stranger_gets_a_running_receiver(
     with admin_cursor(database.admin) as cursor:
         cursor.execute("SELECT task_id, state FROM results.receiver_task_views")
         assert list(cursor.fetchall()) == [(task_id, "CANCELLED")]
+
+
+async def test_the_readme_puts_a_result_into_ones_own_table(tmp_path, node, credentials, receiver_dsns):
+    last = dict(re.findall(r"```(\w+)\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL))
+    (tmp_path / "shop.py").write_text(last["python"])
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    with admin_cursor(receiver_dsns.admin) as cursor:
+        cursor.execute(last["sql"])
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.admin)
+    process = await asyncio.create_subprocess_exec(
+        *("bash", "-ec", last["sh"]),
+        cwd=tmp_path,
+        env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **variables},
+        stderr=asyncio.subprocess.PIPE,
+        start_new_session=True,
+    )
+    try:
+        async with asyncio.timeout(2 * WAIT_S):
+            while b"event applied" not in (line := await process.stderr.readline()):
+                print(line)
+                assert line
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        await process.communicate()
+    with admin_cursor(receiver_dsns.admin) as cursor:
+        cursor.execute("SELECT state FROM orders")
+        assert list(cursor.fetchall()) == [("SUCCEEDED",)]

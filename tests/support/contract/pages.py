@@ -31,10 +31,10 @@ Conversation: TypeAlias = list[tuple[str, dict[str, Any]]]
 
 
 class Page:
-    """One file of `docs/`."""
+    """One file of `docs/`, and files that continue it."""
 
-    def __init__(self, name: str) -> None:
-        self.text = DOCS.joinpath(name).read_text("utf-8")
+    def __init__(self, *names: str) -> None:
+        self.text = "\n".join(DOCS.joinpath(name).read_text("utf-8") for name in names)
 
     def table(self, header: str) -> list[list[str]]:
         """The rows, below its header and rule, of the table whose header line starts so."""
@@ -61,6 +61,9 @@ class Page:
                 found.append([])
             found[-1].append((side, frame))
         return found
+
+
+WORKER_PAGE = Page("protocol.md", "../tests/contract/worker-conversations.md")
 
 
 def replay(vocabulary: Vocabulary, conversation: Conversation) -> tuple[list[Push], tuple[str, ...]]:

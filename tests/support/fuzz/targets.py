@@ -200,7 +200,8 @@ def read_websocket(data: bytes) -> None:
 
 def _json_of_pages() -> list[bytes]:
     """Every JSON example of the documentation."""
-    blocks = (page.read_text("utf-8").split("```json")[1:] for page in sorted(DOCS.glob("*.md")))
+    pages = sorted([*DOCS.glob("*.md"), *DOCS.parent.glob("tests/contract/*.md")])
+    blocks = (page.read_text("utf-8").split("```json")[1:] for page in pages)
     return [block.partition("\n")[2].partition("```")[0].encode() for found in blocks for block in found]
 
 

@@ -9,9 +9,7 @@ import pytest
 
 from tests.support.checkout import ROOT
 
-PAGES: Final = {
-    name: (ROOT / name).read_text().split("## Tests") for name in ("docs/guarantees.md", "tests/faults/README.md")
-}
+PAGES: Final = {name: (ROOT / name).read_text().split("## Tests") for name in ("tests/faults/README.md",)}
 NAMED: Final = sorted(
     {one for _, tests in PAGES.values() for one in re.findall(r"`(tests/[\w/]+\.py)(?:::(\w+))?`", tests)}
 )

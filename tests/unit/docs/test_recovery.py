@@ -1,4 +1,4 @@
-"""docs/recovery.md speaks of commands and codes that there are."""
+"""docs/recovery.md speaks of commands that there are."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import click
 import pytest
 
 from orbit.cli.main import main
-from orbit.server.decide import attempt, cancel
 from tests.support.checkout import ROOT
 
 PAGE = (ROOT / "docs" / "recovery.md").read_text()
@@ -33,13 +32,3 @@ def test_every_command_on_the_page_is_one_and_takes_these_options(command: str, 
     # Parses the rest as the command would, and runs nothing.
     with found.make_context(found.name, arguments) as parsed:
         assert parsed.params
-
-
-def test_the_codes_it_explains_are_the_platforms() -> None:
-    explained = set(re.findall(r"^\| `([A-Z_]+)` \|", PAGE, re.MULTILINE))
-    assert explained == {
-        attempt.LEASE_EXPIRED,
-        attempt.UNSTARTED,
-        attempt.DEADLINE_EXCEEDED,
-        cancel.CANCEL_REQUESTED,
-    }

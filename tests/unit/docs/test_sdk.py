@@ -14,10 +14,11 @@ from tests.support.checkout import ROOT
 PAGE = (ROOT / "docs" / "sdk.md").read_text()
 
 
-def test_every_error_in_the_tree_is_exported():
+def test_the_tree_has_every_public_error():
     named = set(re.findall(r"[├└]── (\w+)", PAGE))
-    assert named
-    assert named <= set(orbit.sdk.__all__)
+    public = {name: getattr(orbit.sdk, name) for name in orbit.sdk.__all__}
+    errors = {name for name, one in public.items() if inspect.isclass(one) and issubclass(one, orbit.sdk.OrbitError)}
+    assert named == errors - {"OrbitError"}
 
 
 def test_every_error_code_of_the_runner_is_named():

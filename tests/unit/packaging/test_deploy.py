@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 UNITS = sorted((ROOT / "deploy").glob("*.service"))
 COMMANDS = {"receiver": receiver, "orbit": click.Group("orbit", {"serve": serve})}
-README = (ROOT / "README.md").read_text() + (ROOT / "docs" / "operations.md").read_text()
+PAGES = (ROOT / "docs" / "receiver.md").read_text() + (ROOT / "docs" / "operations.md").read_text()
 
 
 def settings(unit: Path) -> dict[str, list[str]]:
@@ -38,7 +38,7 @@ def test_a_unit_starts_a_command_with_known_options_and_variables(unit: Path) ->
     assert command is not None
     command.make_context(name, options)  # raises for unknown options
     for variable in re.findall(r"\b([A-Z][A-Z_]+)=", " ".join(settings(unit)["Environment"])):
-        assert variable.removesuffix("_FILE") in README
+        assert variable.removesuffix("_FILE") in PAGES
     credentials = {one.partition(":")[0] for one in settings(unit)["LoadCredential"]}
     assert credentials == set(re.findall(r"%d/(\w+)", " ".join(settings(unit)["Environment"])))
 

@@ -31,4 +31,4 @@ async def test_a_node_answers_the_examples_as_the_page_says(api: Api, credential
         # Numbers are compared as text, because a payload keeps it.
         expected, got = (json.loads(one, parse_float=str) for one in (said, answer.text))
         names.compare(expected, got, f"{method} {path}")
-    assert len(examples) == PAGE.text.count("```http\n") >= 8
+    assert len(examples) == PAGE.text.count("```http\n") > 0

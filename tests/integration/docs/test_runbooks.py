@@ -1,0 +1,59 @@
+"""The SQL of the runbooks, run as printed: it repairs its own rows and no others."""
+
+import re
+
+import pytest
+
+from tests.support.contract.pages import Page
+from tests.support.receiver.bench import NAME
+from tests.support.receiver.process import cancelled_task, platform_rows
+from tests.support.wire.events import QUEUE, TASK, an_event, an_id
+
+
+def statements(page, beginning, **values):
+    blocks = "".join(re.findall(r"```sql\n(.*?)```", Page(page).text, re.DOTALL))
+    for name, value in values.items():
+        blocks = blocks.replace(f"'{name}'", f"'{value}'")
+    found = [one for one in map(str.strip, blocks.split(";")) if one.startswith(beginning)]
+    assert found
+    return found
+
+
+def rows(receiver, *, mine):
+    return [
+        [row for row in table if ((row["consumer_name"], row["queue_id"]) == (NAME, QUEUE)) == mine]
+        for table in (receiver.inbox(), receiver.views())
+    ]
+
+
+@pytest.mark.parametrize(("verb", "events", "views"), [("UPDATE", [2, 3], 2), ("DELETE", [2], 1)])
+async def test_a_repair_leaves_other_receivers_alone(receiver, verb, events, views):
+    for name, queue in ((NAME, QUEUE), ("billing", QUEUE), (NAME, "b" * 32)):
+        store = receiver.store(consumer_name=name, queue_id=queue)
+        await store.apply(an_event(1, queue_id=queue))
+        await store.apply(an_event(2, queue_id=queue, task_id="d" * 32))
+    others = rows(receiver, mine=False)
+    assert [len(table) for table in others] == [4, 4]
+
+    ids = {"RECORDED_EVENT_ID": an_id(1), "EVENT_ID_IN_TEXT": an_id(3), "TASK_ID": TASK}
+    for statement in statements("stored-events.md", verb, RECEIVER_NAME=NAME, QUEUE_ID=QUEUE, **ids):
+        receiver.sql(statement)
+
+    assert rows(receiver, mine=False) == others
+    inbox, left = rows(receiver, mine=True)
+    assert ([row["event_id"] for row in inbox], len(left)) == ([an_id(number) for number in events], views)
+    # The id is free again, so the event that conflicted can be stored.
+    await receiver.store().apply(an_event(1, task_id="f" * 32))
+    assert rows(receiver, mine=True)[1][-1]["last_event_id"] == an_id(1)
+
+
+async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_paused(api, platform_dsn):
+    ended = await cancelled_task(api)
+    waiting = (await api.submit()).json()["task"]["task_id"]
+
+    for statement in statements("production.md", "UPDATE"):
+        platform_rows(platform_dsn, statement)
+
+    assert int((await api.cancel(waiting)).json()["version"]) > 1_000_000
+    assert (await api.cancel(ended)).json()["version"] == "2"
+    assert platform_rows(platform_dsn, "SELECT DISTINCT paused FROM queues") == [{"paused": 1}]
