@@ -11,7 +11,11 @@ from orbit.mysql.errors import unconfirmed_behind
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Unavailable
+from orbit.sdk.events.handling import Postponed
+from orbit.sdk.usercode.exceptions import details
 from receiver.inbox.outcome import REPAIR_HANDLER, EventConflict, EventRefused, HandlerFailed, Outcome
+from receiver.inbox.pacing import NoTurn
+from receiver.inbox.policy import longest_wait
 from receiver.inbox.schema import receiver_inbox
 from receiver.inbox.settle import Undecided, settle
 from receiver.settings import DEFAULT_NAME
@@ -53,8 +57,9 @@ class Receiver:
         self.tally = Tally()
 
     async def __call__(self, delivery: Delivery) -> None:
-        """Store the event. When this returns, the SDK acknowledges it. Raises EventRefused, Undecided and Unavailable.
+        """Store the event. When this returns, the SDK acknowledges it.
 
+        Raises EventRefused, Undecided, Unavailable and Postponed.
         Safe to cancel: if a COMMIT was in progress, the event is reported as unconfirmed.
         """
         begun = time.monotonic()
@@ -62,13 +67,16 @@ class Receiver:
             applied = await self._settle(delivery)
         except EventRefused as error:
             self.tally.settled(delivery.event.event_id)
-            self._note_attempt(delivery)
             self._report_refusal(delivery, error)
             self._keep(delivery.delivery_id, delivery.event, error.outcome, error)
             if isinstance(error, HandlerFailed):
-                self._outage.refuse(delivery.event, error.cause)
+                await self._spare(delivery, error)
+            self._note_attempt(delivery)
             raise
         except Undecided as error:
+            if isinstance(error.failure, NoTurn) and not error.started:
+                _log.debug("event postponed", event_id=delivery.event.event_id)
+                raise Postponed from None
             if error.started:
                 self._note_attempt(delivery)
             self._report_undecided(delivery, error)
@@ -83,8 +91,18 @@ class Receiver:
             self._report(Outcome.UNCONFIRMED if in_doubt else Outcome.UNAVAILABLE, delivery, reason="cancelled")
             raise
         self._outage.stored()
+        self._outage.breaker.stored(delivery.event.event_id, handled=applied.applied and not applied.duplicate)
         self.tally.stored(delivery.event, applied, begun)
         self._report(applied.outcome, delivery)
+
+    async def _spare(self, delivery: Delivery, error: HandlerFailed) -> None:
+        """If the handler is broken for all events, wait and raise Postponed."""
+        breaker, event_id = self._outage.breaker, delivery.event.event_id
+        breaker.failed(event_id, error.cause)
+        if breaker.spares(delivery.attempt):
+            at_most_s = longest_wait(delivery.deadline - time.monotonic())
+            await breaker.hold(event_id, at_most_s=at_most_s, draining=self._draining)
+            raise Postponed from None
 
     async def _settle(self, delivery: Delivery) -> Applied:
         with tracing.storage(delivery.event, table=receiver_inbox.name, consumer_name=self._name) as span:
@@ -138,7 +156,8 @@ class Receiver:
                 error.outcome, delivery, recorded_sha256=error.recorded_sha256, given_sha256=error.given_sha256
             )
         elif isinstance(error, HandlerFailed):
-            self._report(error.outcome, delivery, reason=str(error), todo=REPAIR_HANDLER)
+            more = {} if error.error is None else details(error.error)
+            self._report(error.outcome, delivery, quiet=False, reason=str(error), todo=REPAIR_HANDLER, **more)
         else:
             self._report(error.outcome, delivery, reason=str(error))
 

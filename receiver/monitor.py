@@ -88,8 +88,8 @@ class Monitor:
     async def checks(self) -> dict[str, str | None]:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
-        failure = self._outage.handler_failure
-        away = self._outage.lasts and failure is None
+        failure = self._outage.breaker.failure
+        away = self._outage.lasts
         return {
             "database": database,
             "orbit": None if self.consumer.connected else "not connected",
@@ -110,8 +110,7 @@ class Monitor:
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
-        away = self._outage.lasts and self._outage.handler_failure is None
-        return None if away else await self._quarantined.get()
+        return None if self._outage.lasts else await self._quarantined.get()
 
     async def _ask(self) -> str | None:
         """Return why the database cannot be used, or None. Settle the events in doubt, or not stored yet, that it has.

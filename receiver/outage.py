@@ -1,8 +1,7 @@
 """Outages of the database: the consumer pauses, and regular tests find out when the database works again.
 
 An outage begins when an event fails because the database cannot be used. It also begins after several COMMITs in a row
-without an answer, because a server that waits for a replica, a quorum or its disk can do everything except commit. And
-it begins when the handler in RECEIVER_HANDLER has failed for several events in a row, which is then tested with these.
+without an answer, because a server that waits for a replica, a quorum or its disk can do everything except commit.
 
 The wait between tests grows during an outage. If no event was stored since the last outage, it continues to grow in the
 next one. Otherwise, a database that passes the test but fails every event would cost many events an attempt.
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
-from receiver.inbox.outcome import REPAIR_HANDLER, HandlerFailed
+from receiver.breaker import Breaker
 from receiver.inbox.policy import probe_delay
 from receiver.startup import DatabaseRefused
 
@@ -30,14 +29,8 @@ if TYPE_CHECKING:
 DOUBTS: Final = 3
 """An outage begins after this many unconfirmed results in a row, without a stored event between them."""
 
-REFUSALS: Final = 3
-"""An outage begins after the handler has failed for this many different events, without a stored event between them."""
-
 LOOK_S: Final = 30.0
 """If no event was stored for so long, the database is asked whether it answers."""
-
-LAST_TEST: Final = 10
-"""After so many tests with these events, others are tried too. Perhaps it is only these for which the handler fails."""
 
 _log: Final = get_logger(__name__)
 
@@ -62,10 +55,8 @@ class Outage:
         self._doubts = 0
         self._abandoned: int | None = None  # the connection of the last COMMIT without an answer
         self.in_doubt: Event | None = None
-        self.refused: dict[str, Event] = {}
-        """The last events for which the handler failed, by id."""
-        self.handler_failure: str | None = None
-        """In an outage because of the handler: the exception and the line in the user's code."""
+        self.breaker = Breaker()
+        """A broken handler is not an outage: the consumer goes on."""
 
     @property
     def lasts(self) -> bool:
@@ -82,7 +73,6 @@ class Outage:
                 reason=failure.reason or None,
                 paused=True,
             )
-        self.handler_failure = None
         self._began.set()
 
     def doubt(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
@@ -100,22 +90,9 @@ class Outage:
             _log.warning("database does not confirm commits", unconfirmed=self._doubts, paused=True)
             self.begin()
 
-    def refuse(self, event: Event, cause: str) -> None:
-        """Record that the handler failed for `event`. `cause` has the exception and the line."""
-        self.refused[event.event_id] = event
-        if len(self.refused) < REFUSALS:
-            return
-        while len(self.refused) > REFUSALS:
-            del self.refused[next(iter(self.refused))]
-        if not self.lasts:
-            _log.error("handler fails for every event", reason=cause, paused=True, todo=REPAIR_HANDLER)
-            self.begin()
-            self.handler_failure = cause
-
     def stored(self) -> None:
         """Record that an event was stored, so the database works. The next outage begins with a short wait."""
         self._idle = False
-        self.refused.clear()
         self._probes = 0
         self._doubts = 0
 
@@ -129,7 +106,7 @@ class Outage:
     ) -> Never:
         """In each outage, call `pause`, then `check` regularly until it succeeds, and then `resume`. Runs for ever.
 
-        `check` raises NotCommitted, CommitUnconfirmed, DatabaseRefused or HandlerFailed while no event can be stored.
+        `check` raises NotCommitted, CommitUnconfirmed or DatabaseRefused while no event can be stored.
         While no events come, `look` is called now and then. If it raises NotCommitted, an outage begins. Safe to
         cancel.
         """
@@ -143,7 +120,6 @@ class Outage:
                     break
             self._doubts = 0
             self._began.clear()
-            self.handler_failure = None
             resume()
             _log.info("database available again", probes=self._probes)
 
@@ -168,7 +144,6 @@ class Outage:
         try:
             await check()
         except (NotCommitted, CommitUnconfirmed) as error:
-            self.handler_failure = None
             _log.warning(
                 "database still unavailable",
                 errno=error.errno,
@@ -177,14 +152,7 @@ class Outage:
                 probes=self._probes,
             )
         except DatabaseRefused as error:
-            self.handler_failure = None
             _log.error("database refused", reason=str(error), probes=self._probes)
-        except HandlerFailed as error:
-            self.handler_failure = error.cause
-            _log.error("handler still fails", reason=str(error), probes=self._probes, todo=REPAIR_HANDLER)
-            if self._probes % LAST_TEST == 0:
-                self.refused.clear()
-                return True
         else:
             return True
         return False

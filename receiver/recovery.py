@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from receiver.inbox.outcome import EventRefused, HandlerFailed
+from receiver.inbox.outcome import EventRefused
 from receiver.startup import check_again
 
 if TYPE_CHECKING:
@@ -35,21 +35,3 @@ async def _check_again(probe: tuple[Lane, Store], outage: Outage) -> None:
         # The outage began with the first events, so there is no row yet for a test COMMIT. Commit one of the events.
         with suppress(EventRefused):
             await store.apply(outage.in_doubt)
-    await _try_handler(store, outage)
-
-
-async def _try_handler(store: Store, outage: Outage) -> None:
-    """Apply the events for which the handler failed, until it succeeds for one. Raises HandlerFailed."""
-    failure: HandlerFailed | None = None
-    for event in list(outage.refused.values()):
-        try:
-            await store.apply(event)
-        except HandlerFailed as error:
-            failure = error
-        except EventRefused:
-            continue  # it conflicts with another event now, which says nothing about the handler
-        else:
-            outage.stored()
-            return
-    if failure is not None:
-        raise failure

@@ -281,14 +281,18 @@ class GroupCommit:
         if line.turn is None and not line.blocked:
             self._go(work, scope, line)
 
-    async def _commit(self, work: Work[S, C, V], scope: S, line: Line, group: list[Waiting[C, V]]) -> None:
+    def _count(self, group: list[Waiting[C, V]]) -> None:
         self.tally.groups += 1
         self.tally.commands += len(group)
         self.tally.largest = max(self.tally.largest, len(group))
+        if len(group) > 1:
+            self.tally.grouped += len(group)
+
+    async def _commit(self, work: Work[S, C, V], scope: S, line: Line, group: list[Waiting[C, V]]) -> None:
+        self._count(group)
         if len(group) == 1:
             await self._single(work, scope, line, group[0])
             return
-        self.tally.grouped += len(group)
         commands = [one.command for one in group]
 
         async def decide(tx: Transaction) -> Sequence[V | Exception | GoesAlone]:

@@ -101,7 +101,7 @@ class LanePool:
         self.tally = Tally()
         self.hosts = Hosts(dsn.hosts) if hosts is None else hosts
         self.database = dsn.database
-        self._size = size
+        self.size = size
         self._abandoned = Abandoned(size, lambda budget_s: self.read(committing, budget_s=budget_s))
         self._make = partial(Lane, dsn, times, tally=self.tally, hosts=self.hosts)
         self._name = name
@@ -111,8 +111,8 @@ class LanePool:
     @property
     def load(self) -> Load:
         """The use of the lanes now."""
-        writing, reading = self._size - self._writers.free, self._size - self._readers.free
-        return Load(writing, reading, 2 * self._size - writing - reading)
+        writing, reading = self.size - self._writers.free, self.size - self._readers.free
+        return Load(writing, reading, 2 * self.size - writing - reading)
 
     @property
     def stalled(self) -> bool:

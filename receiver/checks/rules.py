@@ -13,6 +13,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.protocol.json.values import parse_counter, parse_id
 from receiver.inbox.body import Body, body_of
+from receiver.inbox.outcome import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -195,6 +196,7 @@ def contested(fault: Fault, refused: Iterable[Refused]) -> bool:
         (fault.task_id is not None and fault.task_id == one.task_id)
         or (fault.event_id is not None and fault.event_id in {one.event_id, one.recorded_event_id})
         for one in refused
+        if one.reason != Outcome.HANDLER_FAILED
     )
 
 

@@ -47,8 +47,9 @@ _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", 
 def quarantine() -> None:
     """Look at refused events and try them again.
 
-    The receiver keeps events that conflict with stored ones, and invalid events. They are not acknowledged, so Orbit
-    sends them again until their deliveries are EXPIRED. Each is named by the id of its delivery.
+    The receiver keeps events that conflict with stored ones, invalid events, and those for which your handler failed.
+    They are not acknowledged, so Orbit sends them again until their deliveries are EXPIRED. Each is named by the id of
+    its delivery.
     """
 
 

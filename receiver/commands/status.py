@@ -91,6 +91,11 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     found: dict[str, Any] = {"problems": problems}
     for answer in answers:
         found |= answer
+    if (window := found.pop("window", None)) and (found.get("quarantined") or 0) >= window:
+        problems.append(
+            f"Orbit: refused events can fill the subscription's window of {window}; then no other events are sent until"
+            " some of them are stored"
+        )
     silent = {name.lower() for name, answer in zip(asked, answers, strict=True) if not answer}
     problems[:0] = of_instance(found.pop(CHECKS, {}), silent)
     return found
@@ -208,4 +213,4 @@ async def _platform(settings: ConsumeSettings, problems: list[str]) -> dict[str,
             f" has the reasons, for example for event {again[0]}"
         )
     found: dict[str, Any] = {f"deliveries_{state.value.lower()}": n for state, n in backlog.deliveries.items()}
-    return found | {"behind_s": round(backlog.behind_s, 1)}
+    return found | {"window": backlog.window, "behind_s": round(backlog.behind_s, 1)}

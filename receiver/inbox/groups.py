@@ -12,9 +12,11 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted
+from orbit.mysql.errors import DuplicateKey, NotCommitted
 from orbit.mysql.group_commit import GroupCommit
 from receiver.inbox.outcome import Applied
+from receiver.inbox.pacing import PacedCommit
+from receiver.inbox.policy import NOBODYS_FAULT
 from receiver.inbox.statements import ADVANCE_MANY, INSERT_MANY, SELECT_MANY
 from receiver.inbox.store import Store, compare
 
@@ -25,15 +27,12 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
+    from receiver.inbox.calls import Calls, OnResult
     from receiver.inbox.outcome import EventConflict
     from receiver.inbox.record import Record
-    from receiver.inbox.store import OnResult
 
 LOOKS: Final = 100
 """This many groups begin with a SELECT for known events, after the start and after each known event."""
-
-_NOBODYS_FAULT: Final = frozenset({Kind.RECONNECT, Kind.BACK_OFF})
-"""Failures that are not caused by an event. Each caller gets them, instead of all events being tried again alone."""
 
 _FIRST: Final = Applied(applied=True, duplicate=False)
 
@@ -43,13 +42,19 @@ class GroupedStore(Store):
 
     Events of one task are stored one after the other, in the order in which they arrived. Cancelling `apply` does not
     affect other events of the group. If the transaction had already begun, the cancelled event is unconfirmed.
+
+    With `on_result`, the rules of `pacing` apply: the wait for a transaction is not part of `budget_s`.
     """
 
     def __init__(
         self, lanes: LanePool, *, consumer_name: str, queue_id: str, on_result: OnResult | None = None
     ) -> None:
         super().__init__(lanes, consumer_name=consumer_name, queue_id=queue_id, on_result=on_result)
-        self._commits = GroupCommit(lanes)
+        self._paced: PacedCommit | None = None
+        if on_result is not None:
+            self._paced = PacedCommit(lanes, on_result, self._together, self._without_company)
+            self._measured = self._paced.measured
+        self._commits = self._paced or GroupCommit(lanes)
         self._looks = LOOKS
 
     @property
@@ -61,27 +66,34 @@ class GroupedStore(Store):
         """Accept no more events, and cancel those that are not done after `within_s` seconds. Safe to repeat."""
         await self._commits.close(within_s)
 
+    async def _apart(self, record: Record, event: Event, deadline: float) -> Applied:
+        if self._paced is not None:
+            return await self._paced.store(record, budget_s=self._left(deadline), alone=True)
+        return await self._alone(record, event, deadline)
+
     async def _decide(self, record: Record, event: Event, deadline: float) -> Applied:
+        if self._paced is not None:
+            return await self._paced.store(record, budget_s=self._left(deadline), alone=False)
         return await self._commits.run(
             self._together,
             None,
             record,
-            keys=(record.task_id,),
+            keys=(event.task_id,),
             size=record.size,
             budget_s=self._left(deadline),
-            alone=partial(self._without_company, record, event),
+            alone=partial(self._without_company, record),
         )
 
-    async def _without_company(self, record: Record, event: Event, left_s: float, failure: Exception | None) -> Applied:
+    async def _without_company(self, record: Record, left_s: float, failure: Exception | None) -> Applied:
         """Store one event by itself. `failure` is the error of its group."""
-        if isinstance(failure, NotCommitted) and failure.kind in _NOBODYS_FAULT:
+        if isinstance(failure, NotCommitted) and failure.kind in NOBODYS_FAULT:
             raise NotCommitted(failure.errno, failure.kind, failure.stage, failure.reason)
         if isinstance(failure, DuplicateKey):
             self._looks = LOOKS
-        return await self._alone(record, event, asyncio.get_running_loop().time() + left_s)
+        return await self._alone(record, record.event, asyncio.get_running_loop().time() + left_s)
 
     async def _together(
-        self, transaction: Transaction, _: None, records: Sequence[Record]
+        self, transaction: Transaction, calls: Calls | None, records: Sequence[Record]
     ) -> list[Applied | EventConflict]:
         """Store events that are newer than their views, and answer known ones. Any other event fails the group."""
         recorded = await self._recorded_of(transaction, records) if self._looks > 0 else {}
@@ -95,9 +107,9 @@ class GroupedStore(Store):
                 (ADVANCE_MANY.of([record.view for record in by_task]), {}),
                 duplicate_ok=True,
             )
-            if self._on_result is not None:
+            if calls is not None:
                 for record in by_task:
-                    await self._on_result(transaction, record.event)
+                    await calls.call(transaction, record.event)
         return [
             compare(record, *recorded[record.event_id]) if record.event_id in recorded else _FIRST for record in records
         ]

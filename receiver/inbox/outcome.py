@@ -32,7 +32,7 @@ class Outcome(StrEnum):
     INVALID = "invalid"
     """The receiver or the database refused the event, and would refuse it every time."""
     HANDLER_FAILED = "handler_failed"
-    """The function in RECEIVER_HANDLER raised an exception. Everything was rolled back."""
+    """The function in RECEIVER_HANDLER failed or ran out of time. Everything was rolled back."""
     UNCONFIRMED = "unconfirmed"
     """COMMIT was sent but not confirmed. Only applying the event again shows whether it was recorded."""
     UNAVAILABLE = "unavailable"
@@ -124,7 +124,7 @@ class HandlerFailed(EventRefused):
 
     outcome = Outcome.HANDLER_FAILED
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 - an exception is copied by its positional arguments
         self,
         event_id: str,
         exception: str,

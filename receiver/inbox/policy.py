@@ -19,6 +19,16 @@ CALL_S: Final = 5.0
 CALL_MIN_S: Final = 0.5
 """If less time than this is left, the event is not tried again."""
 
+HANDLER_S: Final = 4.0
+"""Running out of time is only the handler's failure if it had at least so long for this event."""
+
+GROUP_S: Final = 0.25
+GROUP_LIMIT_S: Final = 1.0
+"""The handler's time for a whole group: the aim, and the limit. Others wait 2 s for the rows that it has locked."""
+
+NOBODYS_FAULT: Final = frozenset({Kind.RECONNECT, Kind.BACK_OFF})
+"""Failures that are not caused by an event. Each caller gets them, instead of all events being tried again alone."""
+
 PROBE_FIRST_S: Final = 2.0
 PROBE_LONGEST_S: Final = 30.0
 
@@ -105,3 +115,13 @@ def probe_delay(probes: int, *, jitter: float) -> float:
     A maximum doubles from 2 to 30 s. The result is random, between half of it and all of it.
     """
     return min(PROBE_LONGEST_S, PROBE_FIRST_S * float(2 ** min(probes, 16))) * (0.5 + jitter / 2)
+
+
+def group_size(before: int, calls: int, took_s: float, *, most: int) -> int:
+    """Return the size of the next groups, after so many calls of the handler took `took_s` together."""
+    return max(1, min(most, 2 * before, int(GROUP_S * calls / max(took_s, 1e-6))))
+
+
+def longest_wait(lease_left_s: float) -> float:
+    """Return for how many seconds an event may wait, so that its transaction still ends within the lease."""
+    return max(lease_left_s - CALL_S - 1, lease_left_s / 10)

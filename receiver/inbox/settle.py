@@ -11,7 +11,8 @@ from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unc
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from receiver.inbox.outcome import Outcome
-from receiver.inbox.policy import Again, Pause, after, call_budget
+from receiver.inbox.pacing import NoTurn, may_wait
+from receiver.inbox.policy import Again, Pause, after, call_budget, longest_wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +29,7 @@ class Undecided(Exception):
 
     `outcome` is unconfirmed if any COMMIT got no answer, invalid if the database refuses these values, and otherwise
     unavailable. `pause` is true if the database cannot be used at all. `started` is false if the event certainly never
-    reached the database.
+    reached the database, or is certainly not stored and could not wait any longer behind others.
     """
 
     def __init__(
@@ -84,12 +85,18 @@ async def settle(
     in doubt is raised `from` its CommitUnconfirmed.
     """
     course = _Course()
+    now = lease_clock.now()
+    start_by = now + longest_wait(min(lease_until, limit_until) - now)
+    before = may_wait.set(lambda: lease_clock.now() < start_by and not draining.is_set() and not away())
     try:
         while True:
             now = lease_clock.now()
             budget_s = call_budget(budget_left_s=limit_until - now, lease_left_s=lease_until - now)
             try:
                 return await store.apply(event, budget_s=budget_s, alone=course.alone)
+            except NoTurn as error:
+                in_doubt = course.doubt is not None
+                raise Undecided(error, _outcome(error, in_doubt=in_doubt), pause=False, started=in_doubt) from None
             except (CommitUnconfirmed, NotCommitted) as error:
                 failure = error
             course.note(failure)
@@ -128,6 +135,8 @@ async def settle(
         if unconfirmed_behind(cancelled) is None and course.doubt is not None:
             raise cancelled from course.doubt
         raise
+    finally:
+        may_wait.reset(before)
 
 
 def _outcome(failure: CommitUnconfirmed | NotCommitted, *, in_doubt: bool) -> Outcome:

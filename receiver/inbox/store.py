@@ -14,6 +14,7 @@ from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage, StatementFailed
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
+from receiver.inbox.calls import Calls
 from receiver.inbox.outcome import Applied, EventConflict, Outcome, VersionConflict
 from receiver.inbox.policy import CALL_S
 from receiver.inbox.record import Record, record_of
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
+    from receiver.inbox.calls import OnResult
 
 ROUNDS: Final = 3
 """How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
@@ -51,8 +53,6 @@ _REHEARSAL: Final = "rehearsal-"
 _log: Final = get_logger(__name__)
 
 _Work: TypeAlias = "Callable[[Transaction, Record, Event], Awaitable[Applied]]"
-OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[None]]"
-"""Writes more rows for an event in its transaction. Raises HandlerFailed and StatementFailed."""
 
 
 class _Recorded(Exception):
@@ -76,6 +76,7 @@ class Store:
         self._lane = lane
         self._on_result = on_result
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._measured: Callable[[Calls], None] = lambda _: None
         self._known_before = False
         """Whether the last event was already recorded."""
         self.unconfirmed = 0
@@ -93,7 +94,7 @@ class Store:
         - InvalidEvent before any SQL;
         - EventConflict if the event id is stored with another content. Nothing was changed;
         - VersionConflict if the view has the same version from another event. Nothing was changed;
-        - HandlerFailed if `on_result` does. Nothing was changed;
+        - HandlerFailed if `on_result` does, or runs out of time. Nothing was changed;
         - CommitUnconfirmed if the event may or may not be stored. Call this again with the same event to find out;
         - NotCommitted if this call has not stored the event. An earlier unconfirmed call may still have stored it.
 
@@ -102,12 +103,15 @@ class Store:
         record = record_of(event, **self._scope)
         deadline = asyncio.get_running_loop().time() + budget_s
         try:
-            return await (self._alone if alone else self._decide)(record, event, deadline)
+            return await (self._apart if alone else self._decide)(record, event, deadline)
         except (CommitUnconfirmed, asyncio.CancelledError) as error:
             self._note_unconfirmed(error, record)
             raise
 
     async def _decide(self, record: Record, event: Event, deadline: float) -> Applied:
+        return await self._alone(record, event, deadline)
+
+    async def _apart(self, record: Record, event: Event, deadline: float) -> Applied:
         return await self._alone(record, event, deadline)
 
     async def _alone(self, record: Record, event: Event, deadline: float) -> Applied:
@@ -221,13 +225,19 @@ class Store:
             return await self._commit(_compare, record, event, deadline)
 
     async def _commit(self, work: _Work, record: Record, event: Event, deadline: float) -> Applied:
+        if self._on_result is None:
+            return await self._lane.run(lambda tx: work(tx, record, event), budget_s=self._left(deadline))
+        calls = Calls(self._on_result, deadline)
+
         async def all_of_it(transaction: Transaction) -> Applied:
             applied = await work(transaction, record, event)
-            if self._on_result is not None and applied.outcome is Outcome.APPLIED:
-                await self._on_result(transaction, event)
+            if applied.outcome is Outcome.APPLIED:
+                await calls.call(transaction, event)
             return applied
 
-        return await self._lane.run(all_of_it, budget_s=self._left(deadline))
+        applied = await calls.run(self._lane, all_of_it)
+        self._measured(calls)
+        return applied
 
     async def _recorded(self, record: Record, deadline: float) -> tuple[str, int] | None:
         """Read the committed row in a new transaction, not in one with the locks of a failed INSERT."""

@@ -39,13 +39,21 @@ def problems(
     subscription_id: str,
     *,
     quarantined: int | None = None,
+    only_failed: bool = False,
 ) -> list[Problem]:
     """Return the problems.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
-    events wait in the quarantine, or None if there is none.
+    events wait in the quarantine, or None if there is none. With `only_failed`, they are there because of the handler.
     """
-    found = [*_now(checks, database), *_events(tally, quarantined, every=checks["handler"] is not None)]
+    failed = len(tally.failed)
+    refused = len(tally.refused) - failed if quarantined is None else quarantined
+    if only_failed and quarantined:
+        failed, refused = max(failed, quarantined), 0
+    found = [
+        *_now(checks, database),
+        *_events(tally, failed, refused, kept=quarantined is not None, every=checks["handler"] is not None),
+    ]
     if isinstance(backlog, str):
         if checks["orbit"] is None:
             found.append(
@@ -80,8 +88,8 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
     if "handler" in failed:
         yield Problem(
             title="Your handler fails for every event",
-            advice=f"{_sentence(failed['handler'])} {_REPAIR} Until then the receiver takes no events, and Orbit keeps"
-            " them.",
+            advice=f"{_sentence(failed['handler'])} {_REPAIR} Until then Orbit keeps the events, and their"
+            " attempts are saved.",
             section="ReceiverRefusesEvents",
             urgent=True,
             link="#refused",
@@ -101,10 +109,8 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
 
 
-def _events(tally: Tally, quarantined: int | None, *, every: bool) -> Iterator[Problem]:
+def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool) -> Iterator[Problem]:
     """Yield what is wrong with single events. With `every`, it is already said that the handler fails."""
-    failed = len(tally.failed)
-    refused = len(tally.refused) - failed if quarantined is None else quarantined
     if failed and not every:
         yield Problem(
             title="Your handler fails for an event" if failed == 1 else f"Your handler fails for {failed} events",
@@ -114,12 +120,12 @@ def _events(tally: Tally, quarantined: int | None, *, every: bool) -> Iterator[P
             urgent=True,
             link="#refused",
         )
-    if refused and quarantined is not None:
+    if refused and kept:
         yield Problem(
             title="A refused event waits for a person"
             if refused == 1
             else f"{refused:,} refused events wait for a person",
-            advice="They conflict with stored events, or are not valid. Find out who has sent them. Then decide"
+            advice="They conflict with stored events, are not valid, or your handler fails for them. Decide"
             " about each. The list has the reasons.",
             command="receiver quarantine list",
             section="ReceiverQuarantineOpen",

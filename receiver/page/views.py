@@ -103,6 +103,7 @@ class Pages:
             tally,
             facts.settings.subscription_id,
             quarantined=None if known is None or known.refused is None else await self._count(known.refused),
+            only_failed=known is not None and all(one.reason is Outcome.HANDLER_FAILED for one in known.refused or ()),
         )
         return self._content(
             "overview.html",
@@ -195,6 +196,7 @@ def _refused(tally: Tally, quarantined: Sequence[Entry] | None) -> list[RefusedR
 
     If there is a quarantine, it knows better than this process: another one may have stored or discarded them.
     """
+    kept = {one.event_id for one in quarantined or ()}
     rows = [
         RefusedRow(
             at=datetime.fromtimestamp(one.at, UTC),
@@ -206,7 +208,7 @@ def _refused(tally: Tally, quarantined: Sequence[Entry] | None) -> list[RefusedR
             delivery_id=None,
         )
         for one in tally.refused.values()
-        if quarantined is None or one.outcome is Outcome.HANDLER_FAILED
+        if quarantined is None or (one.outcome is Outcome.HANDLER_FAILED and one.event_id not in kept)
     ]
     rows += [
         RefusedRow(

@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.inbox.outcome import Outcome
 
-WAITING: Final = 32
-"""So many events wait at most. Each has at most 512 KiB."""
+WAITING: Final = 1000
+WAITING_LENGTH: Final = 16 * 1024 * 1024
+"""So many events wait at most, with so many characters together. A whole window of events can fail at once."""
 
 LAST_S: Final = 0.5
 """At the end, so much time is left for events that still wait."""
@@ -43,6 +44,7 @@ class Keeper:
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
         self._waiting: asyncio.Queue[Refused] = asyncio.Queue(WAITING)
+        self._length = 0
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
@@ -50,10 +52,11 @@ class Keeper:
         if outcome not in KEPT:
             return
         refused = Refused.of(delivery_id, event, outcome, error)
-        try:
-            self._waiting.put_nowait(refused)
-        except asyncio.QueueFull:
+        if self._waiting.full() or self._length + len(refused.text) > WAITING_LENGTH:
             self._fail(refused, "too many events were refused at the same time")
+        else:
+            self._length += len(refused.text)
+            self._waiting.put_nowait(refused)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -79,6 +82,7 @@ class Keeper:
     async def _run(self) -> None:
         while True:
             refused = await self._waiting.get()
+            self._length -= len(refused.text)
             try:
                 await self._quarantine.keep(refused)
             except DatabaseError as error:

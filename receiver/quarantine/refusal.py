@@ -10,13 +10,13 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id
-from receiver.inbox.outcome import EventConflict, Outcome
+from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-KEPT: Final = frozenset({Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID})
-"""The outcomes after which an event is kept. After `handler_failed` it is not: your function is what must change."""
+KEPT: Final = frozenset({Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED})
+"""The outcomes after which an event is kept."""
 
 DETAIL_LENGTH: Final = 500
 
@@ -63,7 +63,7 @@ def explain(error: Exception) -> str:
     """Say for people why an event is refused. The digests of a conflict are in members of their own."""
     if isinstance(error, EventConflict):
         return "the inbox has another event with this id"
-    return str(error)[:DETAIL_LENGTH]
+    return (error.cause if isinstance(error, HandlerFailed) else str(error))[:DETAIL_LENGTH]
 
 
 def different(one: str, other: str) -> list[str]:

@@ -60,6 +60,13 @@ class InvalidDelivery:
     text: str = field(default="{}", compare=False, repr=False)
 
 
+class Postponed(Exception):
+    """Raised by a handler to give its delivery back. It loses no attempt, and the consumer does not pause.
+
+    The delivery can come again at once, so the handler must have waited before.
+    """
+
+
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]
 
 DEFINE: Final = "define it with `async def`"
@@ -158,6 +165,9 @@ class Handling:
         try:
             with tracing.delivery(lease.event, self._subscription_id, lease.trace):
                 await self._call(delivery)
+        except Postponed as error:
+            leave_child(self._process, error)
+            self._book.withdraw(held)
         except BaseException as error:  # noqa: BLE001 - otherwise SystemExit would stop the event loop
             leave_child(self._process, error)
             unavailable = all(is_a(one, Unavailable) for one in members(error))

@@ -10,16 +10,13 @@ import pytest
 
 from orbit.mysql.checks.server import Problem
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from receiver.inbox.outcome import HandlerFailed, VersionConflict
 from receiver.inbox.policy import probe_delay
-from receiver.outage import LAST_TEST, REFUSALS, Outage
-from receiver.recovery import _try_handler
+from receiver.outage import Outage
 from receiver.startup import DatabaseRefused
 from tests.support.wire.events import an_event
 
 OPEN = NotCommitted(1205, Kind.RETRY, Stage.WORKING)
 AWAY = NotCommitted(2003, Kind.RECONNECT, Stage.OPENING)
-FAILURE = "ValueError at x.py:1"
 CHANGED = DatabaseRefused([Problem("sync_binlog", "0", "1")])
 
 
@@ -165,50 +162,3 @@ def test_events_that_shared_one_commit_are_one_result() -> None:
 def test_the_wait_before_a_probe_doubles_to_thirty_seconds(probes: int, least_s: float, most_s: float) -> None:
     assert probe_delay(probes, jitter=0.0) == least_s
     assert probe_delay(probes, jitter=1.0) == most_s
-
-
-def test_a_handler_that_fails_for_different_events_in_a_row_is_an_outage() -> None:
-    outage = Outage()
-    for _ in range(REFUSALS):
-        outage.refuse(an_event(1), FAILURE)
-    assert not outage.lasts, "one bad event does not stop the others"
-
-    for number in range(2, REFUSALS + 1):
-        outage.refuse(an_event(number), FAILURE)
-    assert (outage.lasts, outage.handler_failure) == (True, FAILURE)
-    outage.begin()
-    assert outage.handler_failure is None, "now it is the database"
-
-
-async def test_after_some_tests_other_events_are_tried_too() -> None:
-    rig = Rig()
-    async with rig.watched():
-        for number in range(REFUSALS):
-            rig.outage.refuse(an_event(number + 1), FAILURE)
-        rig.failures = [HandlerFailed("e", "ValueError", "x.py:1", None)] * LAST_TEST
-        for _ in range(LAST_TEST):
-            assert rig.resumed == 0
-            await rig.probe()
-        assert (rig.resumed, rig.outage.handler_failure) == (1, None)
-        rig.outage.refuse(an_event(9), FAILURE)
-        assert not rig.outage.lasts
-
-
-class Refusing:
-    """A store that refuses every event."""
-
-    def __init__(self, refusal: Exception) -> None:
-        self._refusal = refusal
-
-    async def apply(self, _: object) -> None:
-        """Refuse."""
-        raise self._refusal
-
-
-async def test_a_refused_event_that_conflicts_meanwhile_does_not_end_the_receiver() -> None:
-    outage = Outage()
-    outage.refuse(an_event(1), FAILURE)
-
-    await _try_handler(Refusing(VersionConflict("e", "t", 2)), outage)  # type: ignore[arg-type]
-    with pytest.raises(HandlerFailed):
-        await _try_handler(Refusing(HandlerFailed("e", "ValueError", "x.py:1", None)), outage)  # type: ignore[arg-type]

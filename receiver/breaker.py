@@ -1,0 +1,85 @@
+"""Tell a handler that is broken for all events from one that fails for some, and save the attempts in the first case.
+
+Only events that have not failed before are evidence. If the handler fails for several of them in a row, it counts as
+broken until it works for any event. New events are still tried at once, because only they can show this. But a failed
+one is held for a while and then given back, so it loses no attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from typing import Final
+
+from orbit.runtime.logs import get_logger
+from receiver.inbox.outcome import REPAIR_HANDLER
+from receiver.inbox.policy import probe_delay
+
+FAILURES: Final = 3
+REMEMBERED: Final = 2000
+"""Twice the largest window of a subscription."""
+HELD: Final = 60
+"""With so many held events, the consumer has hardly any room for others. So further ones lose their first attempt."""
+QUIET_S: Final = 90.0
+"""After so long without a failure, other receivers have got the failed events, and there is nothing to report."""
+
+_log: Final = get_logger(__name__)
+
+
+class Breaker:
+    """Knows whether the handler is broken. Use it in one event loop."""
+
+    def __init__(self) -> None:
+        self._failures: dict[str, int] = {}  # by event
+        self._in_a_row = 0
+        self._held = 0
+        self._cause = ""
+        self._failed_at = 0.0
+        self._works = asyncio.Event()
+
+    @property
+    def failure(self) -> str | None:
+        """While the handler is broken: the last exception and its line."""
+        broken = self._in_a_row >= FAILURES and time.monotonic() - self._failed_at < QUIET_S
+        return self._cause if broken else None
+
+    def failed(self, event_id: str, cause: str) -> None:
+        """Record that the handler failed for an event."""
+        before = self._failures.pop(event_id, 0)
+        self._failures[event_id] = before + 1
+        if len(self._failures) > REMEMBERED:
+            del self._failures[next(iter(self._failures))]
+        self._cause, self._failed_at = cause, time.monotonic()
+        if before == 0:
+            self._in_a_row += 1
+            if self._in_a_row == FAILURES:
+                self._works.clear()
+                _log.error("handler fails for every event", reason=cause, todo=REPAIR_HANDLER)
+
+    def stored(self, event_id: str, *, handled: bool) -> None:
+        """Record that an event is stored. `handled` is false if this did not need the handler, as for a duplicate."""
+        if not self._failures:
+            return
+        self._failures.pop(event_id, None)
+        if handled or not self._failures:
+            if self._in_a_row >= FAILURES:
+                self._works.set()
+                _log.info("handler works again")
+            self._in_a_row = 0
+
+    def spares(self, attempt: int) -> bool:
+        """Whether a delivery that has just failed keeps this attempt."""
+        return self._in_a_row >= FAILURES and (attempt > 1 or self._held < HELD)
+
+    async def hold(self, event_id: str, *, at_most_s: float, draining: asyncio.Event) -> None:
+        """Wait until it is worth trying a failed event again, longer after each failure. Safe to cancel."""
+        delay_s = probe_delay(self._failures[event_id] - 1, jitter=random.random())  # noqa: S311 - spreads retries
+        waits = [asyncio.create_task(one.wait(), name="receiver-hold") for one in (self._works, draining)]
+        self._held += 1
+        try:
+            await asyncio.wait(waits, timeout=min(delay_s, at_most_s), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._held -= 1
+            for one in waits:
+                one.cancel()

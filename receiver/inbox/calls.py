@@ -1,0 +1,129 @@
+"""The calls of the handler in one transaction: their time limit, and what follows when it has passed.
+
+Cancelling a statement only drops its connection. MySQL goes on with it and keeps the transaction's locks, so the
+session is killed. An account may kill its own sessions. But an id only means the same session on the same run of the
+same server, and some proxies have ids of their own. In any doubt, nothing is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+
+from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
+from orbit.mysql.statement import Statement
+from orbit.sdk.usercode.exceptions import line_of
+from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.policy import HANDLER_S
+
+if TYPE_CHECKING:
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.protocol.events.event import Event
+
+T = TypeVar("T")
+
+OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[None]]"
+"""Writes more rows for an event in its transaction. Raises HandlerFailed and StatementFailed."""
+
+COMMIT_S: Final = 0.25
+"""The handler must leave so much of the transaction's time."""
+ANSWER_S: Final = 2.0
+SILENT_S: Final = 2
+"""If a session was idle for so long while its client waited for an answer, the network has lost something."""
+
+_WHO: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
+_UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
+_SESSIONS: Final = Statement("SHOW PROCESSLIST")
+_KILL: Final = Statement("KILL %s", ("id",))
+_NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is not ours
+
+
+class Calls:
+    """Runs one transaction until `deadline` on the loop's clock. All its calls together take at most `limit_s`.
+
+    `done` calls have returned, after `took_s` in total. `current` is the event whose call has not.
+    """
+
+    def __init__(self, on_result: OnResult, deadline: float, limit_s: float = float("inf")) -> None:
+        self._on_result = on_result
+        self._deadline = deadline
+        self._limit_s = limit_s
+        self._now = asyncio.get_running_loop().time
+        self._since = self._now()
+        self._had_s = 0.0
+        self._transaction: Transaction | None = None
+        self._session = (0, "")
+        self.overrun: BaseException | None = None
+        """What ended the call that ran out of time."""
+        self.current: Event | None = None
+        self.done = 0
+        self.took_s = 0.0
+
+    async def run(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Like `Lane.run`, for a `work` that uses `call`. Raises HandlerFailed if a call has used up its own time."""
+        try:
+            return await lane.run(work, budget_s=self._deadline - self._now())
+        except Exception as error:
+            if self.overrun is None or self.current is None:
+                if isinstance(error, HandlerFailed):
+                    await self._clean_up(lane)  # it may have cancelled a statement itself
+                raise
+        if not await self._clean_up(lane):
+            raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
+        if self._had_s < HANDLER_S:
+            raise NotCommitted(None, Kind.RETRY, Stage.WORKING, BUDGET_SPENT)
+        reason = f"it did not end within {self._had_s:.1f} s"
+        raise HandlerFailed(self.current.event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
+
+    async def call(self, transaction: Transaction, event: Event) -> None:
+        """Call the handler. Safe to cancel."""
+        if self._transaction is None:
+            self._transaction = transaction
+            ((session_id, server),) = await transaction.fetch(_WHO)
+            self._session = session_id, server
+        begun = self._now()
+        self.current = event
+        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s)
+        async with asyncio.timeout(self._had_s) as limit:
+            try:
+                await self._on_result(transaction, event)
+            except BaseException as error:
+                if limit.expired():
+                    self.overrun = error
+                raise
+        took_s = self._now() - begun
+        if limit.expired() or took_s > self._had_s:  # it has caught its cancellation, or blocked the event loop
+            self.overrun = TimeoutError()
+            raise self.overrun
+        self.current = None
+        self.done += 1
+        self.took_s += took_s
+
+    async def _clean_up(self, lane: Lane | LanePool) -> bool:
+        """End a statement that got no answer, if there is one. Return false if the database was the reason."""
+        failure = None if self._transaction is None else self._transaction.failure
+        if failure is None or failure.errno is not None or not failure.kind.passes:
+            return True
+        try:
+            return await lane.read(self._end_session, budget_s=ANSWER_S)
+        except NotCommitted as error:
+            return error.errno in _NOT_KILLED
+
+    async def _end_session(self, other: Transaction) -> bool:
+        """Kill the session of the dropped connection. Return false if its server or the way to it has failed."""
+        assert self._transaction is not None
+        session_id, server = self._session
+        ((other_id, other_server),) = await other.fetch(_WHO)
+        if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
+            return True
+        ((_, uptime_s),) = await other.fetch(_UPTIME)
+        if other_server != server or int(uptime_s) < self._now() - self._since:
+            return False
+        for found, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
+            if found == session_id:
+                await other.execute(_KILL, {"id": session_id})
+                return bool(command != "Sleep" or time_s < SILENT_S)
+        return True

@@ -1,0 +1,210 @@
+"""A handler's failure belongs to its event: the others are stored at their first attempt."""
+
+import asyncio
+import random
+import signal
+from contextlib import asynccontextmanager
+from functools import partial
+from itertools import cycle
+
+import pytest
+
+from orbit.mysql.pool import LanePool
+from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
+from receiver.handler import call_handler
+from receiver.inbox.groups import GroupedStore
+from receiver.inbox.settle import settle
+from tests.support.platform.nodes import running_node
+from tests.support.receiver import business, moody
+from tests.support.receiver.bench import NAME
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    deliveries,
+    message,
+    outcome,
+    receiver_variables,
+    subscribe,
+    until_deliveries,
+)
+from tests.support.wire.events import QUEUE, an_event, an_id
+
+CAUSES = {
+    "raises": "KeyError",
+    "foreign key": "1452",
+    "signal": "1644",
+    "refused": "NotAllowed",
+    "hangs": "TimeoutError",
+    "hangs in SQL": "TimeoutError",
+}
+
+
+class Shop:
+    """An application with the moody handler, and its subscription."""
+
+    def __init__(self, bench, api, platform, variables):
+        self.sql, self.api, self.platform, self.variables = bench.sql, api, platform, variables
+
+    async def results(self, count, mood=None):
+        tasks = []
+        while left := count - len(tasks):
+            tasks += await asyncio.gather(*(cancelled_task(self.api) for _ in range(min(left, 10))))
+        if mood:
+            self.set(dict.fromkeys(tasks, mood))
+        return tasks
+
+    def set(self, moods):
+        values = [value for pair in moods.items() for value in pair]
+        self.sql("INSERT INTO moods VALUES " + ", ".join(["(%s, %s)"] * len(moods)), *values)
+
+    def consuming(self):
+        return ReceiverProcess("consume", variables=self.variables)
+
+    async def stored_at_first_attempt(self, process, tasks, within_s=90):
+        tasks = set(tasks)
+        await process.logged(outcome("applied"), count=len(tasks), within_s=within_s)
+        rows = await until_deliveries(
+            self.platform,
+            self.variables["ORBIT_SUBSCRIPTION_ID"],
+            lambda rows: {row["task_id"] for row in rows if row["state"] == "ACKED"} == tasks,
+        )
+        assert {row["attempts"] for row in rows if row["task_id"] in tasks} == {1}
+        assert {row["task_id"]: row["results"] for row in self.sql("SELECT * FROM orders")} == dict.fromkeys(tasks, 1)
+        assert not list(filter(message("database unavailable"), process.log))
+
+    async def run(self, command):
+        (done,) = await ran(f"{command} --json", variables=self.variables)
+        return done.objects
+
+
+@pytest.fixture
+def tables(receiver):
+    for statement in moody.TABLES:
+        receiver.sql(statement)
+    return receiver
+
+
+@pytest.fixture
+async def shop(tables, tmp_path, node, credentials, api, platform_dsn):
+    variables = receiver_variables(
+        tmp_path,
+        url=node.base_url,
+        credentials=credentials,
+        dsn=tables.dsns.admin,
+        subscription_id=await subscribe(api),
+    )
+    return Shop(tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"})
+
+
+@asynccontextmanager
+async def store_with(dsn, handler):
+    lanes = LanePool(dsn, 4, name="test")
+    store = GroupedStore(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
+    try:
+        yield store
+    finally:
+        await store.close(0)
+        await lanes.close()
+
+
+async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(shop):
+    good = await shop.results(10)
+    (bad,) = await shop.results(1, "foreign key")
+    good += await shop.results(190)
+    async with shop.consuming() as process:
+        await shop.stored_at_first_attempt(process, good)
+        (entry,) = await shop.run("quarantine list")
+    assert (entry["task_id"], entry["reason"]) == (bad, "handler_failed")
+    (status,) = await shop.run("status")
+    assert (status["quarantined"], len(status["problems"])) == (1, 1)
+
+    shop.sql("INSERT INTO counters VALUES (7, 0)")
+    await shop.run("quarantine retry --all")
+    assert (await shop.run("status"))[0]["problems"] == []
+    assert shop.sql("SELECT * FROM items") == [{"counter": 7}]
+
+
+@pytest.mark.parametrize("bad", [3, 70], ids=["three", "more than are in hand"])
+async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
+    await shop.results(bad, "raises")
+    async with shop.consuming() as process:
+        await process.logged(message("handler fails for every event"))
+        await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20)
+        await process.logged(message("handler works again"))
+        assert len(await shop.run("quarantine list")) == bad
+
+
+async def test_a_slow_handler_loses_no_attempt(shop):
+    tasks = await shop.results(1, "very slow") + await shop.results(100, "slow")
+    async with shop.consuming() as process:
+        await shop.stored_at_first_attempt(process, tasks)
+
+
+async def test_events_that_get_no_turn_within_their_lease_or_before_a_stop_are_given_back(shop):
+    tasks = await shop.results(20, "slow on a hot row")
+    async with running_node(shop.platform, limits=Limits(delivery_lease_s=8.0)) as node:
+        shop.variables["ORBIT_URL"] = node.base_url
+        async with shop.consuming() as process:
+            await process.logged(outcome("applied"), count=8)
+            process.send(signal.SIGTERM)
+            assert await process.ended() == (0, "")
+    rows = deliveries(shop.platform, shop.variables["ORBIT_SUBSCRIPTION_ID"])
+    assert {(row["state"], row["attempts"]) for row in rows} == {("ACKED", 1), ("PENDING", 0)}, process.log
+    (stopped,) = await process.logged(message("stopped"))
+    assert stopped["received"] > len(tasks)
+
+
+async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
+    tasks = await shop.results(1000)
+    quick = cycle(["raises", "foreign key", "signal", "refused"])
+    moods = ["hangs", "hangs in SQL"] * 2 + [next(quick) for _ in range(26)]
+    bad = dict(zip(random.Random(1).sample(tasks, 30), moods, strict=True))
+    shop.set(bad)
+    async with shop.consuming() as process:
+        await shop.stored_at_first_attempt(process, set(tasks) - bad.keys())
+        for task, mood in bad.items():
+            line, *_ = await process.logged(lambda line, task=task: line.get("task_id") == task)
+            assert line["outcome"] == "handler_failed"
+            assert CAUSES[mood] in line["reason"]
+            assert f"{moody.__file__}:" in line["reason"]
+        assert {entry["task_id"] for entry in await shop.run("quarantine list")} == bad.keys()
+    assert "secret" not in f"{process.log} {process.noise} {shop.sql('SELECT detail FROM receiver_quarantine')}"
+
+
+async def test_a_handler_that_fails_for_every_event_is_reported_and_spends_few_attempts(shop):
+    shop.variables["RECEIVER_HTTP"] = "127.0.0.1:0"
+    shop.sql("RENAME TABLE orders TO hidden")
+    await shop.results(2, "raises")
+    async with shop.consuming() as process:
+        await process.logged(outcome("handler_failed"), count=2)
+        tasks = await shop.results(8)
+        await process.logged(outcome("handler_failed"), count=2 + 2 * len(tasks))
+        (monitoring,) = await process.logged(message("monitoring"))
+        (status,) = await shop.run(f"status --http {monitoring['address']}")
+        (problem,) = [one for one in status["problems"] if one.startswith("receiver: handler:")]
+        assert f"1146 at {business.__file__}:" in problem
+        shop.sql("RENAME TABLE hidden TO orders")
+        await shop.stored_at_first_attempt(process, tasks)
+
+
+async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
+    events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 200)]
+    rows, errors = random.Random(1), []
+
+    async def count(transaction, _):
+        try:
+            await transaction.execute("UPDATE counters SET n = n + 1 WHERE id = :id", {"id": rows.randrange(2)})
+        except Exception as error:
+            errors.append(str(error))
+            raise
+        if not errors:
+            await transaction.execute("SELECT SLEEP(0.01)")
+
+    async with store_with(tables.dsns.admin, count) as store:
+        until = lease_clock.now() + 30
+        await asyncio.gather(*(settle(store, one, lease_until=until, draining=asyncio.Event()) for one in events))
+        assert store.tally.alone_after_group < len(events) / 4
+    assert any("1213" in one for one in errors)
+    assert tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
