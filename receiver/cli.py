@@ -91,9 +91,9 @@ main.add_command(rebuild_view)
 )
 @log_level_option
 def init_command(log_level: str, *, subscribing: bool) -> None:
-    """Create the receiver's tables, in an empty database or in your application's.
+    """Create the receiver's tables.
 
-    The database account needs the privilege CREATE.
+    The database may already have your application's tables. The account needs the privilege CREATE.
 
     With --subscribe, it also creates the subscription that `receiver consume` needs. This needs ORBIT_URL and
     credentials with the permission events:manage. It is safe to repeat: the tables are not changed, and the same

@@ -145,7 +145,8 @@ def from_arguments(
 
 def check_handler(handler: OnResult) -> OnResult:
     """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be awaited."""
-    if not callable(handler) or functions.yields(handler) or functions.returns_nothing(handler):
+    given: object = handler
+    if not callable(given) or functions.yields(given) or functions.returns_nothing(given):
         raise InvalidConfiguration("handler: must be an `async def` function")
     return handler
 
