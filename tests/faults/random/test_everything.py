@@ -26,3 +26,4 @@ async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after
     # Otherwise, the run would prove little.
     assert run.history is not None
     assert len(run.history.sent) > 150
+    assert len(run.history.final.bookings) >= len(run.tasks)

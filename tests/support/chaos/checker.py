@@ -46,6 +46,20 @@ def nothing_doubled(history: History) -> Iterator[str]:
             yield f"event {event_id} was reported as applied {count} times"
 
 
+def no_row_missing(history: History) -> Iterator[str]:
+    """In every snapshot, each applied event has its row in the user's table."""
+    for applied, booked in _bookings(history):
+        for event_id in applied - booked:
+            yield f"event {event_id} was applied without the handler's row"
+
+
+def no_row_doubled(history: History) -> Iterator[str]:
+    """In every snapshot, the user's table has no second row of an event, and none of an event that was not applied."""
+    for applied, booked in _bookings(history):
+        for event_id in booked - applied:
+            yield f"event {event_id} has too many rows of the handler"
+
+
 def acknowledged_is_committed(history: History) -> Iterator[str]:
     """In every snapshot, an event that was acknowledged before is in the inbox."""
     for snapshot in history.snapshots:
@@ -160,6 +174,8 @@ INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
         for one in (
             nothing_lost,
             nothing_doubled,
+            no_row_missing,
+            no_row_doubled,
             acknowledged_is_committed,
             all_or_nothing,
             nothing_invented,
@@ -177,6 +193,12 @@ def violations(history: History) -> dict[str, list[str]]:
     """What each violated invariant says, by its name. Empty if the run was right."""
     found = {name: sorted(set(invariant(history))) for name, invariant in INVARIANTS.items()}
     return {name: said for name, said in found.items() if said}
+
+
+def _bookings(history: History) -> Iterator[tuple[Counter[str], Counter[str]]]:
+    for snapshot in history.snapshots:
+        if snapshot.bookings is not None:
+            yield Counter(event.event_id for event in _applied(history, snapshot)), Counter(snapshot.bookings)
 
 
 def _applied(history: History, snapshot: Snapshot) -> Iterator[Event]:

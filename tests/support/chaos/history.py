@@ -33,13 +33,15 @@ class Snapshot:
     """The receiver's database at one moment, read in one transaction.
 
     `acknowledged` are the events that the platform had as acknowledged **before** this moment. `effects` is the counter
-    that the user's function increments for each task, so an event that is applied twice is visible.
+    that the user's function increments for each task, so an event that is applied twice is visible. `bookings` has
+    the event id of each row that the handler in `shop` has added, or is None with another handler.
     """
 
     acknowledged: frozenset[str]
     inbox: Mapping[str, InboxRow]
     views: Mapping[str, ViewRow]
     effects: Mapping[str, int]
+    bookings: Sequence[str] | None = None
 
 
 class Told(NamedTuple):

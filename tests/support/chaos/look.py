@@ -13,10 +13,13 @@ if TYPE_CHECKING:
 NAME = "task-result-view"
 
 
-def snapshot(receiver: DSN, platform: DSN, subscription_id: str, *, consumer_name: str = NAME) -> Snapshot:
+def snapshot(
+    receiver: DSN, platform: DSN, subscription_id: str, *, consumer_name: str = NAME, shop: bool = False
+) -> Snapshot:
     """Read what the platform has as acknowledged, and only then the receiver's tables, in one transaction.
 
-    The effects are in the table of `tests.support.receiver.business`. Raises pymysql.MySQLError if a server is away.
+    The effects are in the table `orders`. With `shop`, the table `bookings` is read too.
+    Raises pymysql.MySQLError if a server is away.
     """
     with admin_cursor(platform) as cursor:
         cursor.execute(
@@ -37,6 +40,10 @@ def snapshot(receiver: DSN, platform: DSN, subscription_id: str, *, consumer_nam
         views = rows("receiver_task_views", "task_id, task_version, last_event_id, state, result, applied_events")
         cursor.execute("SELECT task_id, results FROM orders")
         effects = dict(cursor.fetchall())
+        bookings = None
+        if shop:
+            cursor.execute("SELECT event_id FROM bookings")
+            bookings = [event_id for (event_id,) in cursor.fetchall()]
         cursor.execute("COMMIT")
     return Snapshot(
         acknowledged=acknowledged,
@@ -45,6 +52,7 @@ def snapshot(receiver: DSN, platform: DSN, subscription_id: str, *, consumer_nam
         },
         views={task_id: ViewRow(*row) for task_id, row in views.items()},
         effects=effects,
+        bookings=bookings,
     )
 
 

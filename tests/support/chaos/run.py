@@ -72,6 +72,9 @@ class Run:
             "resolved": len(doubts & history.final.inbox.keys()),
             "lost": len(wrong.get("nothing_lost", ())),
             "doubled": len(wrong.get("nothing_doubled", ())),
+            "handler_rows": len(history.final.bookings),
+            "rows_missing": len(wrong.get("no_row_missing", ())),
+            "rows_doubled": len(wrong.get("no_row_doubled", ())),
             "acked_uncommitted": len(wrong.get("acknowledged_is_committed", ())),
             "faults_fired": f"{self.fired}/{len(self.planned)}",
         }
@@ -187,7 +190,9 @@ async def _look(run: Run, world: World) -> Never:
 
 
 async def _snapshot(world: World) -> Snapshot:
-    return await asyncio.to_thread(look.snapshot, world.receiver_dsn, world.platform_dsn, world.subscription_id)
+    return await asyncio.to_thread(
+        look.snapshot, world.receiver_dsn, world.platform_dsn, world.subscription_id, shop=True
+    )
 
 
 async def _drain(run: Run, world: World) -> None:

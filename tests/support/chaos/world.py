@@ -14,15 +14,14 @@ from orbit.protocol.http.tasks import EventType
 from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES, MySQLServer, mysql_server
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient
 from orbit.server.records.migrate import migrate
 from receiver.install import init
+from tests.support.chaos import shop
 from tests.support.chaos.history import Told
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.clients import subscribe
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
-from tests.support.receiver import business
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 from toxiproxy import FrameRelay, MySQLProxy
 
@@ -168,8 +167,7 @@ class World:
         accounts = receiver_accounts(receiver_server, receiver_server.create_database("receiver"))
         await init(accounts.init)
         self.receiver_dsn = accounts.admin
-        with admin_cursor(self.receiver_dsn) as cursor:
-            cursor.execute(business.TABLE)
+        shop.create_tables(self.receiver_dsn)
         for number in range(RECEIVERS):
             variables = receiver_variables(
                 self._folder,
@@ -178,7 +176,7 @@ class World:
                 dsn=await self._through("receiver", accounts.run),
                 subscription_id=self.subscription_id,
             )
-            member = Member({**variables, "RECEIVER_HANDLER": "tests.support.receiver.business:on_result"})
+            member = Member({**variables, "RECEIVER_HANDLER": f"{shop.__name__}:on_result"})
             self.members.append(member)
             running = asyncio.create_task(member.run(), name=f"receiver-{number}")
             self._stack.push_async_callback(_end, running)

@@ -1,0 +1,46 @@
+"""The application of a run: two tables, and a handler that writes them with the ORM."""
+
+from sqlalchemy import CHAR, ForeignKey, String
+from sqlalchemy.dialects import mysql
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
+from sqlalchemy.schema import CreateTable
+
+from orbit.sandbox.mysql.server import admin_cursor
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    """One for each task. It counts the task's results."""
+
+    __tablename__ = "orders"
+    task_id: Mapped[str] = mapped_column(CHAR(32), primary_key=True)
+    state: Mapped[str] = mapped_column(String(32))
+    results: Mapped[int]
+
+
+class Booking(Base):
+    """One for each applied event. `event_id` is not unique, so that MySQL does not hide a second row."""
+
+    __tablename__ = "bookings"
+    number: Mapped[int] = mapped_column(primary_key=True)
+    event_id: Mapped[str] = mapped_column(CHAR(32))
+    task_id: Mapped[str] = mapped_column(ForeignKey(Order.task_id))
+    order: Mapped[Order] = relationship()
+
+
+def create_tables(dsn):
+    with admin_cursor(dsn) as cursor:
+        for table in Base.metadata.sorted_tables:
+            cursor.execute(str(CreateTable(table).compile(dialect=mysql.dialect())))
+
+
+async def on_result(transaction, event):
+    """Count and book a result. The flush is left to the receiver."""
+    session = transaction.session
+    order = await session.get(Order, event.task_id, with_for_update=True) or Order(task_id=event.task_id, results=0)
+    order.state = event.state
+    order.results += 1
+    session.add(Booking(event_id=event.event_id, order=order))
