@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
 
-__all__ = ["VARIABLE", "OnResult", "Transaction", "call_handler", "load_handler"]
+__all__ = ["VARIABLE", "OnResult", "Transaction", "call_handler", "load_handler", "unsuitable"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
@@ -56,14 +56,15 @@ def load_handler(name: str) -> OnResult:
     except NotFound as error:
         problem = str(error)
     else:
-        problem = _unsuitable(found)
+        problem = unsuitable(found)
     if problem:
         raise SettingsError(VARIABLE, problem)
     handler: OnResult = found
     return handler
 
 
-def _unsuitable(found: object) -> str:
+def unsuitable(found: object) -> str:
+    """Return why this cannot be a handler, or an empty text."""
     if not callable(found):
         return "is not a function"
     if functions.yields(found) or functions.returns_nothing(found):

@@ -33,9 +33,8 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
-from orbit.sdk.usercode import functions
 from orbit.sdk.usercode.exceptions import wants_details
-from receiver.handler import VARIABLE, OnResult, load_handler
+from receiver.handler import VARIABLE, OnResult, load_handler, unsuitable
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -145,9 +144,8 @@ def from_arguments(
 
 def check_handler(handler: OnResult) -> OnResult:
     """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be awaited."""
-    given: object = handler
-    if not callable(given) or functions.yields(given) or functions.returns_nothing(given):
-        raise InvalidConfiguration("handler: must be an `async def` function")
+    if problem := unsuitable(handler):
+        raise InvalidConfiguration(f"handler: {problem}")
     return handler
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cache, cached_property, lru_cache
 from inspect import CORO_CREATED, getcoroutinestate
-from types import MappingProxyType
+from types import CoroutineType, MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
 
 from sqlalchemy import URL, Connection, Engine, TextClause, text
@@ -76,7 +76,7 @@ class Call:
         self._connection.dbapi = dbapi
         self._connection.begin()
         self.dbapi = dbapi
-        self.coroutines: list[Coroutine[Any, Any, Any]] = []
+        self.coroutines: list[CoroutineType[Any, Any, Any]] = []
         self.transaction: Transaction = self._watched(Transaction, self)
 
     @cached_property

@@ -32,7 +32,7 @@ _PROJECT: Final = tuple(f"{Path(__file__).parents[3] / name}/" for name in ("orb
 """How the names of this project's files begin. The receiver calls functions of users too."""
 _INSTALLED: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("purelib", "platlib")})
 _STANDARD: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("stdlib", "platstdlib")})
-_LIBRARIES: Final = ("<frozen ", *_PROJECT, *_INSTALLED, *_STANDARD)
+_LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTALLED, *_STANDARD)
 """How the names of files begin that users do not write themselves, if their program is not installed as a package."""
 
 
