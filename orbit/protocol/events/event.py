@@ -3,8 +3,6 @@
 The inbox row, the view and all comparisons use this object. Unknown members are allowed. They stay in the text and are
 part of the digest, so that events of a newer platform are stored completely. Two texts with the same meaning are the
 same event, for example with a time in another time zone, or with an explicit `false` instead of an absent member.
-Sources: seed result-inbox section 4 (identity, refusals), seed safe-retry sections 2 and 3 (effect_uncertain,
-decisions), seed worker-contract (counters, times, non-null results).
 """
 
 from __future__ import annotations
@@ -217,8 +215,7 @@ def _count(data: dict[str, Value], name: str, minimum: int) -> int | None:
 def _says_nothing(name: str, value: Value) -> bool:
     """Return whether a member has the same meaning as its absence.
 
-    This is a false `effect_uncertain`, which senders omit (seed safe-retry section 2), or an empty error code (seed
-    worker-contract). Such members are removed from the text. Otherwise, the same event could have two digests and
-    conflict with itself.
+    This is a false `effect_uncertain`, which senders omit, or an empty error code. Such members are removed from the
+    text. Otherwise, the same event could have two digests and conflict with itself.
     """
     return (name == "effect_uncertain" and value is False) or (name == "error_code" and value == "")

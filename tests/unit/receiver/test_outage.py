@@ -21,7 +21,7 @@ CHANGED = DatabaseRefused([Problem("sync_binlog", "0", "1")])
 
 
 class Rig:
-    """An outage with a sleep that the test ends by hand, and a check that fails as it is told."""
+    """An outage with a sleep that the test ends itself, and a check that fails as it is told."""
 
     def __init__(self) -> None:
         self.slept: list[float] = []
