@@ -5,9 +5,24 @@ import re
 import pytest
 
 from tests.support.contract.pages import Page
+from tests.support.platform.deliveries import fresh_platform
+from tests.support.platform.nodes import running_node
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.process import cancelled_task, platform_rows
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id
+
+
+@pytest.fixture
+def platform_dsn(mysql):
+    """Not the shared platform, because the runbook pauses every queue."""
+    with fresh_platform(mysql) as dsn:
+        yield dsn
+
+
+@pytest.fixture
+async def node(platform_dsn):
+    async with running_node(platform_dsn) as running:
+        yield running
 
 
 def statements(page, beginning, **values):

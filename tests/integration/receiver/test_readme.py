@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sandbox.mysql.server import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES, admin_cursor
 from tests.support.checkout import ROOT
 from tests.support.receiver.process import WAIT_S, cancelled_task, receiver_variables
 
@@ -95,13 +95,16 @@ async def test_a_stranger_gets_a_running_receiver(
         assert list(cursor.fetchall()) == [(task_id, "CANCELLED")]
 
 
-async def test_the_readme_puts_a_result_into_ones_own_table(tmp_path, node, credentials, receiver_dsns):
+async def test_the_readme_puts_a_result_into_ones_own_table(tmp_path, node, credentials, mysql, request):
+    shop = mysql.create_database("shop")
+    request.addfinalizer(lambda: mysql.drop_database(shop))
+    dsn = mysql.create_account(shop, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES))
     last = dict(re.findall(r"```(\w+)\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL))
     (tmp_path / "shop.py").write_text(last["python"])
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    with admin_cursor(receiver_dsns.admin) as cursor:
+    with admin_cursor(dsn) as cursor:
         cursor.execute(last["sql"])
-    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.admin)
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn)
     process = await asyncio.create_subprocess_exec(
         *("bash", "-ec", last["sh"]),
         cwd=tmp_path,
@@ -118,6 +121,6 @@ async def test_the_readme_puts_a_result_into_ones_own_table(tmp_path, node, cred
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         await process.communicate()
-    with admin_cursor(receiver_dsns.admin) as cursor:
+    with admin_cursor(dsn) as cursor:
         cursor.execute("SELECT state FROM orders")
         assert list(cursor.fetchall()) == [("SUCCEEDED",)]
