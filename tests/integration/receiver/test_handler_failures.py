@@ -9,11 +9,13 @@ from itertools import cycle
 
 import pytest
 
+from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
+from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.settle import settle
 from tests.support.platform.nodes import running_node
 from tests.support.receiver import business, moody
@@ -30,6 +32,7 @@ from tests.support.receiver.process import (
     until_deliveries,
 )
 from tests.support.wire.events import QUEUE, an_event, an_id
+from toxiproxy import MySQLProxy
 
 CAUSES = {
     "raises": "KeyError",
@@ -208,3 +211,30 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
         assert store.tally.alone_after_group < len(events) / 4
     assert any("1213" in one for one in errors)
     assert tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
+
+
+async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver):
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+
+        async def unlucky(transaction, _):
+            await transaction.fetch("SELECT 1")
+            proxy.dark = True
+            await transaction.fetch("SELECT 2")
+
+        async with store_with(receiver.dsns.run.with_host("127.0.0.1", proxy.port), unlucky) as store:
+            with pytest.raises(NotCommitted) as failure:
+                await store.apply(an_event(1))
+        assert proxy.dark
+    assert failure.value.kind is Kind.RECONNECT
+
+
+async def test_a_cancelled_statement_keeps_no_locks_also_with_the_least_privileges(receiver):
+    statements = ["SELECT 1", moody.STATEMENTS["hangs in SQL"]]
+
+    async def impatient(transaction, _):
+        await asyncio.wait_for(transaction.fetch(statements.pop()), 1)
+
+    async with store_with(receiver.dsns.run, impatient) as store:
+        with pytest.raises(HandlerFailed):
+            await store.apply(an_event(1))
+        assert (await store.apply(an_event(1))).applied
