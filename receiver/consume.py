@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
 TRANSACTIONS: Final = 4
-"""So many transactions run at once (seed result-inbox section 3)."""
+"""So many transactions run at once."""
 CONCURRENCY: Final = 64
 """So many events are in hand: in a transaction, or waiting to go together into the next one."""
 PREFETCH: Final = 64

@@ -60,7 +60,7 @@ class Report:
     subscription_enabled: bool
 
     def lines(self) -> tuple[str, str]:
-        """The two lines of `receiver demo` (seed result-inbox section 2)."""
+        """The two lines of `receiver demo`."""
         duplicate, enabled = _word(self.inbox_duplicate), _word(self.subscription_enabled)
         return (
             f"task={self.task_id} state={self.state} inbox_duplicate={duplicate} applied_events={self.applied_events}",

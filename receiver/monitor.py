@@ -209,7 +209,8 @@ class Monitor:
         )
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
-        yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", self._outage.lasts)
+        stuck = self._outage.lasts or self._outage.breaker.failure is not None
+        yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", stuck)
         yield metrics.gauge(
             "receiver_db_pool_connections",
             "Places for database connections, by use.",

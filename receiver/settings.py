@@ -70,7 +70,7 @@ class ConsumeSettings(Settings):
 
 
 def load_dsn(variables: Mapping[str, str]) -> DSN:
-    """Read the DSN of the receiver's database. It must contain a database name (seed result-inbox section 1)."""
+    """Read the DSN of the receiver's database. It must contain a database name."""
     name, environment = DSN_VARIABLE, Environment(variables)
     return DSN.parse(environment.secret(name), source=name, again=environment.again(name))
 
@@ -171,7 +171,7 @@ def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
 
     `variable` is where the DSN comes from.
 
-    This is not an error, because the network may be private. Production systems need verified TLS (seed result-inbox).
+    This is not an error, because the network may be private. Production systems need verified TLS.
     """
     if all(is_loopback(host) for host, _ in dsn.hosts):
         return None

@@ -20,8 +20,7 @@ commands of those that have just got their answers (`rhythm`).
    `GroupLimits.patience_s`. It starts at once if `GroupLimits.enough` commands or `enough_bytes` are waiting. Then the
    database works on one group while this process and the clients work on the other.
 
-This module contains nothing specific to tasks or events. docs/architecture.md compares it with the group commits of
-other systems.
+This module contains nothing specific to tasks or events.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import Final
 from orbit.mysql.errors import Kind
 
 CALL_S: Final = 5.0
-"""The time limit of one transaction (seed result-inbox section 3)."""
+"""The time limit of one transaction."""
 
 CALL_MIN_S: Final = 0.5
 """If less time than this is left, the event is not tried again."""

@@ -40,7 +40,7 @@ def record_of(event: Event, *, consumer_name: str, queue_id: str) -> Record:
     """Return the rows of `event` for one consumer and queue.
 
     `Event.parse` has already checked the event itself. This also checks that it belongs here: raises InvalidEvent if it
-    is from another queue or not a result event (seed result-inbox section 4, first step).
+    is from another queue or not a result event.
     """
     if event.queue_id != queue_id:
         raise InvalidEvent("is from another queue")
