@@ -44,6 +44,14 @@ class Inbox:
         """Measure aiomysql alone with the same statements and COMMIT."""
         return Side("aiomysql", lambda: self._new(events, kind, "raw", concurrency))
 
+    def handler(self, events: int, concurrency: int, way: str) -> Side:
+        """Measure GroupedStore.apply with a handler. Needs the agent `handler`."""
+        return Side("receiver", lambda: self._new(events, {"way": way}, "group", concurrency))
+
+    def plain(self, events: int, concurrency: int, way: str, *, views: bool) -> Side:
+        """Measure SQLAlchemy alone with one transaction for each event. Needs the agent `handler`."""
+        return Side("SQLAlchemy", lambda: self._new(events, {"way": way, "views": views}, "plain", concurrency))
+
     def again(self, events: int, concurrency: int) -> Side:
         """Measure Store.apply with events that are already stored."""
 
@@ -53,7 +61,7 @@ class Inbox:
 
         return Side("Store.apply of duplicates", measure)
 
-    def _new(self, events: int, kind: dict[str, int], command: str, concurrency: int) -> Sample:
+    def _new(self, events: int, kind: dict[str, Any], command: str, concurrency: int) -> Sample:
         self._agent.call("prepare", count=events, **kind)
         return self._timed(events, command, concurrency)
 
@@ -74,21 +82,21 @@ def receiver_account(server: MySQLServer) -> DSN:
 
 
 @contextmanager
-def running_inbox(run: Run, *, own: bool = False) -> Iterator[Inbox]:
+def running_inbox(run: Run, *, own: bool = False, agent: str = "inbox") -> Iterator[Inbox]:
     """Start MySQL with the receiver's tables, and a process that stores events. Both end with the context.
 
     With `own`, no other program uses the server.
     """
     with run_folder() as folder, mysql_server(own=own) as server:
         run.uses("MySQL", mysql_settings(server.admin))
-        with inbox_on(server, folder) as inbox:
+        with inbox_on(server, folder, agent) as inbox:
             yield inbox
 
 
 @contextmanager
-def inbox_on(server: MySQLServer, folder: Path) -> Iterator[Inbox]:
+def inbox_on(server: MySQLServer, folder: Path, agent: str = "inbox") -> Iterator[Inbox]:
     """Create a database on this server, and run a process that stores events in it until the context ends."""
     dsn = receiver_account(server)
     system = System(os.environ | {"ORBIT_RECEIVER_DSN": dsn.render()}, folder, {"mysqld": server.pid})
-    with system.agent("inbox") as agent:
-        yield Inbox(server, dsn, system, agent)
+    with system.agent(agent) as process:
+        yield Inbox(server, dsn, system, process)

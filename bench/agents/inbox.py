@@ -100,8 +100,8 @@ class Storing:
                 connection = free.pop()
                 record = record_of(event, consumer_name=NAME, queue_id=QUEUE)
                 async with connection.cursor() as cursor:
-                    await cursor.execute(INSERT_INBOX.text, _arguments(INSERT_INBOX, record.inbox))
-                    await cursor.execute(ADVANCE_VIEW.text, _arguments(ADVANCE_VIEW, record.view))
+                    await cursor.execute(INSERT_INBOX.text, arguments(INSERT_INBOX, record.inbox))
+                    await cursor.execute(ADVANCE_VIEW.text, arguments(ADVANCE_VIEW, record.view))
                 await connection.commit()
                 free.append(connection)
 
@@ -116,7 +116,8 @@ async def _connect(dsn: DSN) -> Any:
     )  # fmt: skip
 
 
-def _arguments(statement: Statement, values: Any) -> list[Any]:
+def arguments(statement: Statement, values: Any) -> list[Any]:
+    """Return the values in the order of the statement's placeholders."""
     return [(statement.constants | values)[name] for name in statement.names]
 
 
