@@ -55,6 +55,28 @@ lint: $(installed) ## Check style, types and imports between packages
 test: $(installed) ## Run all tests on a real MySQL, four files at a time
 	@pytest $(parallel)
 
+# Applications choose their SQLAlchemy. A second environment has the lowest version that pyproject.toml allows, and
+# takes all other packages from the first. PYTHONPATH would not reach the processes that tests start.
+lowest = $(shell sed -n 's/.*"SQLAlchemy\[asyncio\]>=\([0-9.]*\),.*/\1/p' pyproject.toml)
+lowest_venv := .cache/lowest-sqlalchemy
+packages := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
+$(lowest_venv)/.installed: $(installed)
+	@$(venv)/bin/python -m venv --clear --without-pip $(lowest_venv)
+	@$(venv)/bin/python -m pip --python $(lowest_venv)/bin/python --disable-pip-version-check install --quiet \
+	  --no-deps 'SQLAlchemy==$(lowest)' >&2
+	@$(venv)/bin/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!a})")' \
+	  >"$$($(lowest_venv)/bin/python $(packages))/shared.pth"
+	@touch $@
+
+.PHONY: test-lowest
+test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with the lowest SQLAlchemy that is allowed
+	@$(lowest_venv)/bin/python -c 'from sqlalchemy import __version__ as v; print("SQLAlchemy", v); assert v == "$(lowest)"'
+	@$(lowest_venv)/bin/python -m pytest $(parallel) \
+	  $(filter-out %_failures.py,$(wildcard tests/integration/receiver/test_handler*.py)) \
+	  tests/integration/receiver/test_alembic.py tests/integration/receiver/test_library.py \
+	  tests/integration/receiver/inbox tests/integration/server/records/test_migrate.py \
+	  tests/integration/server/services/tasks/test_review_to_view.py
+
 .PHONY: openapi
 openapi: $(installed) ## Write docs/openapi.json again, after a change of the HTTP operations
 	@python -c 'from orbit.server.web.http import openapi, routes; print(openapi.text(routes.ENDPOINTS), end="")' \

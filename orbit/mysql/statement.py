@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 from sqlalchemy import and_, bindparam, func, null, union_all
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
+from sqlalchemy.dialects.mysql.mysqldb import MySQLCompiler_mysqldb
 
 from orbit.mysql.literals import Plain, literal
 
@@ -27,13 +28,19 @@ Parameter: TypeAlias = Plain | Sequence[Plain]
 """A value, or a non-empty sequence of values for an IN list."""
 
 
+class _Compiler(MySQLCompiler_mysqldb):
+    def for_update_clause(self, select: Any, **kw: Any) -> str:
+        # MySQL refuses OF and NOWAIT after the old words, and SQLAlchemy 2.0.31 has no option for the new ones.
+        return super().for_update_clause(select, **kw).replace("LOCK IN SHARE MODE", "FOR SHARE")
+
+
 class _Dialect(MySQLDialect_aiomysql):
     """The dialect for MySQL 8.4 with our session settings, which SQLAlchemy would otherwise read from a server."""
 
     supports_statement_cache = True
     server_version_info = (8, 4, 0)
     supports_for_update_of = True
-    use_mysql_for_share = True
+    statement_compiler = _Compiler
     _requires_alias_for_on_duplicate_key = True
     _support_default_function = True
     _support_float_cast = True
