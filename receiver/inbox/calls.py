@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
-from orbit.sdk.usercode.exceptions import line_of
+from orbit.runtime.exceptions import line_of
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.policy import HANDLER_S
 

@@ -1,73 +1,22 @@
-"""Look at an exception without running any of its own code, and without its text, which may contain the payload.
-
-An exception's class can define `__str__`, `__class__` and every attribute, and each of them can raise. So this module
-only uses `type()` and the attributes of the built-in classes. Only `details` goes further, if the user asks for it.
-"""
+"""What logs say about the exception of a user's function: its class and line, and on request its text."""
 
 from __future__ import annotations
 
 import os
-import sysconfig
 import traceback
 from collections.abc import Callable, Mapping
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, members
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
+
+__all__ = ["CLASS_NAME_MAX", "class_name", "details", "is_a", "line_of", "members", "wants_details"]
 
 DETAILS_VARIABLE: Final = "ORBIT_LOG_TRACEBACKS"
 MESSAGE_MAX: Final = 2_000
 TRACEBACK_MAX: Final = 16_000
 """How many characters `details` keeps."""
-
-CLASS_NAME_MAX: Final = 128
-"""The maximum length of an exception's class name in logs and reports."""
-
-_NAME: Final[Any] = vars(type)["__qualname__"]
-_TRACEBACK: Final[Any] = vars(BaseException)["__traceback__"]
-_EXCEPTIONS: Final[Any] = vars(BaseExceptionGroup)["exceptions"]
-
-_PROJECT: Final = tuple(f"{Path(__file__).parents[3] / name}/" for name in ("orbit", "receiver"))
-"""How the names of this project's files begin. The receiver calls functions of users too."""
-_INSTALLED: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("purelib", "platlib")})
-_STANDARD: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("stdlib", "platstdlib")})
-_LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTALLED, *_STANDARD)
-"""How the names of files begin that users do not write themselves, if their program is not installed as a package."""
-
-
-def class_name(value: object) -> str:
-    """Return the name of the class of an exception, or of any value, in printable ASCII."""
-    return ascii(_NAME.__get__(type(value)))[1:-1][:CLASS_NAME_MAX]
-
-
-def is_a(error: BaseException, *kinds: type[BaseException]) -> bool:
-    """Whether an exception is an instance of one of these classes. `isinstance` would ask the exception itself."""
-    return issubclass(type(error), kinds)
-
-
-def members(error: BaseException) -> list[BaseException]:
-    """Return the exceptions in a group, and in its groups. Any other exception is its only member."""
-    found: list[BaseException] = []
-    waiting = [error]
-    while waiting:
-        one = waiting.pop()
-        if is_a(one, BaseExceptionGroup):
-            waiting.extend(reversed(_EXCEPTIONS.__get__(one)))
-        else:
-            found.append(one)
-    return found
-
-
-def line_of(error: BaseException) -> str:
-    """Return the line that raised, or the line of the user's program that called the library which raised.
-
-    Of a group, this is the line of its first member.
-    """
-    trace = _TRACEBACK.__get__(members(error)[0])
-    lines = [f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)]
-    own = [line for line in lines if not line.startswith(_LIBRARIES)]
-    return (own or _installed(lines) or lines or ["an unknown line"])[-1]
 
 
 def wants_details(variables: Mapping[str, str] = os.environ) -> bool:
@@ -93,7 +42,8 @@ def details(error: BaseException) -> dict[str, str]:
         return {}
     message = _written(lambda: str(error), "<the exception cannot be turned into text>")
     trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(
-        lambda: "".join(traceback.format_tb(_TRACEBACK.__get__(error))) + class_name(error), class_name(error)
+        lambda: "".join(traceback.format_tb(vars(BaseException)["__traceback__"].__get__(error))) + class_name(error),
+        class_name(error),
     )
     # Each line has its own limit, so that a long message does not push the frames out.
     lines = (_printable(line) for line in trace.rstrip("\n").split("\n"))
@@ -116,12 +66,3 @@ def _shorten(text: str, most: int) -> str:
     """Leave out the middle: a traceback begins with the cause and ends with the exception."""
     half = (most - len("[...]")) // 2
     return text if len(text) <= most else f"{text[:half]}[...]{text[-half:]}"
-
-
-def _installed(lines: list[str]) -> list[str]:
-    """Return the lines of an installed program: those in the file with the first function that was called."""
-    for line in lines:
-        if line.startswith(_INSTALLED) and not line.startswith(_PROJECT):
-            file = line.rpartition(":")[0]
-            return [one for one in lines if one.rpartition(":")[0] == file]
-    return []
