@@ -19,7 +19,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from orbit.mysql.group_commit import GroupCommit
+from orbit.mysql.group_commit import GroupCommit, GroupLimits
 from receiver.inbox.calls import Calls
 from receiver.inbox.policy import GROUP_LIMIT_S, NOBODYS_FAULT, group_size
 
@@ -63,7 +63,8 @@ class PacedCommit(GroupCommit):
     """Groups the events of one store. `together` stores several in a transaction, and `single` one by itself."""
 
     def __init__(self, pool: LanePool, on_result: OnResult, together: Together, single: Single) -> None:
-        super().__init__(pool)
+        # A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another.
+        super().__init__(pool, GroupLimits(commands=16, parallel=pool.size))
         self._on_result = on_result
         self._together: Any = together
         self._by_itself = single
