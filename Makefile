@@ -52,8 +52,12 @@ lint: $(installed) ## Check style, types and imports between packages
 	@lint-imports
 
 .PHONY: test
-test: $(installed) ## Run all tests on a real MySQL, four files at a time
-	@pytest $(parallel)
+test: $(installed) ## Run the tests on a real MySQL, four files at a time
+	@pytest $(parallel) -m 'not long'
+
+.PHONY: test-long
+test-long: $(installed) ## Run the tests that take too long for `make test`
+	@pytest $(parallel) -m long
 
 # Applications choose their SQLAlchemy. A second environment has the lowest version that pyproject.toml allows, and
 # takes all other packages from the first. PYTHONPATH would not reach the processes that tests start.

@@ -159,6 +159,7 @@ async def test_events_that_get_no_turn_within_their_lease_or_before_a_stop_are_g
     assert stopped["received"] > len(tasks)
 
 
+@pytest.mark.long
 async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
     tasks = await shop.results(1000)
     quick = cycle(["raises", "foreign key", "signal", "refused"])
