@@ -15,6 +15,7 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
+from orbit.sdk.usercode.functions import called
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
@@ -123,6 +124,7 @@ async def consume(
             subscription_id=settings.subscription_id,
             queue_id=settings.credentials.queue_id,
             consumer_name=settings.consumer_name,
+            handler="none" if settings.handler is None else called(settings.handler).__qualname__,
         )
         try:
             watch = recover(outage, consumer, store, probe)

@@ -25,7 +25,7 @@ from sqlalchemy.exc import StatementError
 
 from orbit import tracing
 from orbit.mysql.connection.driver import errno_of
-from orbit.mysql.errors import StatementFailed
+from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.transaction import CANCELLED
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode import functions
@@ -69,6 +69,12 @@ def unsuitable(found: object) -> str:
         return "is not a function"
     if functions.yields(found) or functions.returns_nothing(found):
         return "must be an `async def` function"
+    try:
+        inspect.signature(found, follow_wrapped=False).bind(None, None)
+    except TypeError:
+        return "must take two arguments: the transaction and the event"
+    except ValueError:
+        pass  # a compiled function may have no signature
     return ""
 
 
@@ -88,6 +94,7 @@ async def call_handler(handler: OnResult, transaction: mysql.Transaction, event:
         with tracing.within_storage(event):
             await handler(call.transaction, event)
             await call.flush()
+            await asyncio.sleep(0)  # a task that it has only created begins now, so that `end` notices its statement
     except (KeyboardInterrupt, GeneratorExit):
         raise
     except BaseException as error:
@@ -115,6 +122,7 @@ def _failed(handler: OnResult, event: Event, failure: BaseException) -> HandlerF
         errno, reason = cause.errno, cause.reason
     elif type(cause).__module__ == "pymysql.err":
         errno = errno_of(cause)
+        reason = "the account lacks a privilege: GRANT it" if errno in DENIED else ""
     line = line_of(failure)
     if inspect.isfunction(handler) and (line == "an unknown line" or any(part in line for part in _NOT_THEIRS)):
         # The function had already returned, as at the flush, or has caught the error.

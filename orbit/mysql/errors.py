@@ -178,7 +178,7 @@ BUDGET_SPENT: Final = "the budget was spent"
 # The server closes the connection after these errors, although they are not connection errors.
 _CLOSES_CONNECTION: Final = frozenset({1153})
 
-_DENIED: Final = frozenset({1044, 1142, 1143, 1227})
+DENIED: Final = frozenset({1044, 1142, 1143, 1227})
 """A privilege is missing. A session keeps the privileges on its database that it had at its start. So after a GRANT,
 only a new connection works. Source: MySQL manual, "When Privilege Changes Take Effect"."""
 
@@ -213,7 +213,7 @@ def classify_application(errno: int | None) -> Kind:
 
 def keeps_connection(errno: int | None) -> bool:
     """Return whether the connection can still be used after a statement failed with `errno`."""
-    if errno is None or errno in _CLOSES_CONNECTION or errno in _DENIED:
+    if errno is None or errno in _CLOSES_CONNECTION or errno in DENIED:
         return False
     return classify(Stage.WORKING, errno) is not Kind.RECONNECT
 

@@ -95,7 +95,9 @@ def open_sandbox(
         server = stack.enter_context(mysql_server(environ, on_progress=on_progress))
         platform_dsn = server.create_account(server.create_database("platform"), PLATFORM_PRIVILEGES)
         receiver = server.create_database("receiver")
-        receiver_dsn = server.create_account(receiver, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES))
+        own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")  # for an application and its migrations
+        privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
+        receiver_dsn = server.create_account(receiver, privileges)
         prune_dsn = server.create_account(receiver, RECEIVER_PRUNE_PRIVILEGES)
 
         platform_environ = {**without_replacements(environ), "ORBIT_MYSQL_DSN": platform_dsn.render()}

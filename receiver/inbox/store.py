@@ -81,6 +81,11 @@ class Store:
         """Whether the last event was already recorded."""
         self.unconfirmed = 0
 
+    @property
+    def has_handler(self) -> bool:
+        """Whether events also change the user's tables."""
+        return self._on_result is not None
+
     async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
 

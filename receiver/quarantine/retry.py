@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
-from receiver.inbox.outcome import InvalidEvent
+from orbit.runtime.settings import SettingsError
+from receiver.inbox.outcome import InvalidEvent, Outcome
 from receiver.inbox.settle import settle
 
 if TYPE_CHECKING:
@@ -22,13 +23,16 @@ WITHIN_S: Final = 30.0
 async def retry(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
     """Apply an event. Return None if the quarantine does not have it.
 
-    Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, and the errors
-    of the quarantine. Safe to cancel and to repeat: an event that is already stored is a duplicate.
+    Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors
+    of the quarantine, and SettingsError if it needs a handler that `store` lacks.
+    Safe to cancel and to repeat: an event that is already stored is a duplicate.
     """
     found = await quarantine.read(delivery_id)
     if found is None:
         return None
     entry, text = found
+    if entry.reason == Outcome.HANDLER_FAILED and not store.has_handler:
+        raise SettingsError("RECEIVER_HANDLER", "is not set, so the event would be stored without your rows")
     try:
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:

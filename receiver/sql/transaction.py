@@ -129,6 +129,8 @@ class Call:
                 self.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
                 coroutine.close()
         if "session" in vars(self):
+            if self.session.new or self.session.dirty or self.session.deleted:
+                self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
             self.session.expunge_all()
         return self.dbapi.failure
 
@@ -183,7 +185,7 @@ class _Session(_NeverEnds, Session):
 
 @cache
 def _watching(kind: type) -> type:
-    """Return a subclass that notes the coroutines of its methods that write.
+    """Return a subclass that notes the coroutines of its methods that change what is stored.
 
     After a forgotten `await`, Python only prints a warning, and the event would be acknowledged without its row.
     """
@@ -195,7 +197,7 @@ def _watching(kind: type) -> type:
 
         return call
 
-    names = ("execute", "exec_driver_sql", "run_sync", "merge", "delete")
+    names = ("execute", "exec_driver_sql", "run_sync", "merge", "delete", "commit", "rollback")
     return type(kind.__name__, (kind,), {name: noting(getattr(kind, name)) for name in names if hasattr(kind, name)})
 
 
@@ -218,4 +220,7 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
     if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
         return False
     binds: Any = clause.get_children()
-    return any(one.key == name and isinstance(one.type, NullType) and not one.expanding for one in binds)
+    untyped = any(one.key == name and isinstance(one.type, NullType) and not one.expanding for one in binds)
+    if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
+        raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
+    return untyped

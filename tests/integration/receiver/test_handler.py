@@ -152,6 +152,7 @@ async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench
             "tests.support.receiver.business:missing",
             "cannot be imported: tests.support.receiver.business has no missing",
         ),
+        ("asyncio:wait", "must take two arguments"),
         ("tests.support.receiver.business:NUMBER", "is not a function"),
         ("tests.support.receiver.business:ordinary", "must be an `async def` function"),
     ],

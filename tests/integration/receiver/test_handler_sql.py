@@ -63,7 +63,6 @@ async def forgotten_await(tx):
 async def unfinished_task(tx):
     tx.task = asyncio.create_task(tx.execute("DO SLEEP(0.1)"))
     tx.task.add_done_callback(lambda task: task.exception())
-    await asyncio.sleep(0)
 
 
 TEXTS = [
@@ -132,7 +131,10 @@ async def test_whatever_a_handler_raises_is_its_failure(lane):
     async def too_long(tx, _):
         tx.session.add(Note(name="secret" * 20))
 
-    for handler, errno in ((exits, None), (cancels, None), (too_long, 1406)):
+    async def as_json(tx, _):
+        await tx.execute("UPDATE notes SET name = :tags", {"tags": ["1"]})
+
+    for handler, errno in ((exits, None), (cancels, None), (too_long, 1406), (as_json, None)):
         with pytest.raises(HandlerFailed) as failure:
             await apply(lane, handler)
         assert failure.value.errno == errno
