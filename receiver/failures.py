@@ -7,6 +7,7 @@ from typing import Final
 from orbit.mysql.errors import DatabaseError, Kind
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.monitor import CannotListen
+from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
 from receiver.consume import SubscriptionRefused
@@ -27,6 +28,7 @@ EXPECTED: Final = (
     PruneRefused,
     DatabaseRefused,
     SubscriptionRefused,
+    SettingsError,
     CannotListen,
     TooLarge,
 )

@@ -124,6 +124,10 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert (status["quarantined"], len(status["problems"])) == (1, 1)
 
     shop.sql("INSERT INTO counters VALUES (7, 0)")
+    forgotten = {name: value for name, value in shop.variables.items() if name != "RECEIVER_HANDLER"}
+    (refused,) = await ran("quarantine retry --all", variables=forgotten)
+    assert refused.code != 0
+    assert "RECEIVER_HANDLER" in refused.said[-1]
     await shop.run("quarantine retry --all")
     assert (await shop.run("status"))[0]["problems"] == []
     assert shop.sql("SELECT * FROM items") == [{"counter": 7}]
