@@ -58,7 +58,7 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
             )
         hint = "; check account, privileges, TLS and the server's settings" if error.kind is Kind.CONFIGURATION else ""
         return f"{error}, from the database in {variable}{hint}"
-    if isinstance(error, HTTPError | SessionRefused):
+    if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         look_at = _HINTS.get(error.code)
         # For a refused credential, it names the permission that is missing.
         said = error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None

@@ -167,7 +167,7 @@ def _shown(one: _Wanted, result: SubmitResult) -> Members:
     if isinstance(result, TaskSubmitted):
         created = msgspec.Raw(msgspec.json.encode(result.created))
         return shown | {"task_id": word(result.task.task_id), "state": word(result.task.state), "created": created}
-    if isinstance(result, HTTPError):
+    if isinstance(result, HTTPError) and result.code is not None:
         code, message = result.code, result.message or str(result)
     else:
         code = ErrorCode.INVALID_ARGUMENT if isinstance(result, InvalidRequest) else ErrorCode.UNAVAILABLE

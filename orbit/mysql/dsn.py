@@ -34,7 +34,6 @@ from orbit.network.trust import ClientCertificate
 DEFAULT_PORT = 3306
 _OPTIONS = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "time_zone")
 _ZONE = re.compile(r"[+-]\d\d?:[0-5]\d|[A-Za-z][\w/+-]{0,63}", re.ASCII)
-_HALF_ENCODED = re.compile("%(?![0-9A-Fa-f]{2})")
 _log = logging.getLogger(__name__)
 
 
@@ -143,11 +142,6 @@ class DSN:
         user, _, password = account.partition(":")
         if not at or not user:
             raise InvalidDSN(source, "has no user")
-        # Otherwise, the server would get another password, and only say that access is denied.
-        if _HALF_ENCODED.search(f"{rest}?{query}"):
-            raise InvalidDSN(source, "percent-encode % as %25")
-        if "@" in account or ":" in password:
-            raise InvalidDSN(source, "percent-encode @ as %40 and : as %3A in the user name and password")
         user, password = _decode(user, source), _password(password, source)
         options = _options(query, source)
         return cls(

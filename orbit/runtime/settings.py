@@ -1,8 +1,8 @@
 """Settings from the environment. A program checks them before it does any other I/O.
 
 A secret can be in the variable NAME, or in a file whose path is in NAME_FILE, so that it appears in no process listing
-or shell history. Variables and files are read in the same way: a line end at the end is removed, an empty value counts
-as not set, and characters that can only be there by mistake are refused.
+or shell history. Variables and files are read in the same way: empty lines around it are removed, an empty value
+counts as not set, and characters that can only be there by mistake are refused.
 """
 
 from __future__ import annotations
@@ -91,11 +91,12 @@ class Environment:
 
 
 def clean(source: str, text: str) -> str:
-    """Remove one line end at the end. Raises SettingsError for characters that got into the text by mistake.
+    """Remove surrounding empty lines. Raises SettingsError for characters that got into the text by mistake.
 
     The message names the kind of the character, but nothing else of the text.
     """
-    text = text.removesuffix("\n").removesuffix("\r")
+    lines = [line for line in text.split("\n") if line.strip(" \t\r")]
+    text = ("\n".join(lines) if "\n" in text else text).removesuffix("\r")
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         raise SettingsError(source, "is in quotes; remove them")
     for sign in text:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from orbit.sandbox.mysql.cache import Cache, cache_root
@@ -20,7 +21,6 @@ from orbit.sandbox.node import Node, administer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
-    from pathlib import Path
 
     from orbit.mysql.dsn import DSN
 
@@ -42,7 +42,7 @@ _REPLACEMENTS: Final = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Sandbox:
     """A running sandbox, with its accounts and credentials."""
 
@@ -52,6 +52,24 @@ class Sandbox:
     receiver_dsn: DSN
     prune_dsn: DSN
     credentials_file: Path
+
+    def __init__(  # noqa: PLR0917 - released programs pass them by position
+        self,
+        server: MySQLServer,
+        node: Node,
+        platform_dsn: DSN,
+        receiver_dsn: DSN,
+        prune_dsn: DSN | Path | None = None,
+        credentials_file: Path | None = None,
+    ) -> None:
+        """Without `prune_dsn`, the receiver's account prunes, and `credentials_file` can be the fifth argument."""
+        if credentials_file is None:
+            if not isinstance(prune_dsn, Path | str):
+                raise TypeError("Sandbox() needs credentials_file")
+            prune_dsn, credentials_file = None, prune_dsn
+        values = (server, node, platform_dsn, receiver_dsn, prune_dsn or receiver_dsn, credentials_file)
+        for field, value in zip(fields(self), values, strict=True):
+            object.__setattr__(self, field.name, value)
 
     def exports(self) -> dict[str, str]:
         """The variables that programs and commands need. The DSNs contain the passwords of the sandbox's accounts."""

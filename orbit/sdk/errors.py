@@ -9,6 +9,7 @@
     │       └── WorkerError         ... of a worker: its hello, one operation, or the whole session
     ├── TransportError         no answer to an HTTP request, or no connection
     │   └── InvalidResponse    an answer that is not from the platform, or cannot be read
+    │       └── ProxyError          ... with a status that is no success (also an HTTPError, without a code)
     ├── Disconnected           an open WebSocket connection has ended
     │   ├── NoAnswer           ... because a request had no answer in time
     │   └── WorkerDisconnected      ... of a worker
@@ -64,9 +65,9 @@ class InvalidRequest(OrbitError, ValueError):
 
 
 class Refused(OrbitError):
-    """The platform refused a request. `code` is the public error code."""
+    """The platform refused a request. `code` is the public error code, or None if the answer had none."""
 
-    code: str
+    code: str | None
 
 
 class HTTPError(Refused):
@@ -79,7 +80,7 @@ class HTTPError(Refused):
     def __init__(
         self,
         status: int,
-        code: str,
+        code: str | None = None,
         request_id: str | None = None,
         message: str | None = None,
         *,
@@ -100,7 +101,9 @@ class HTTPError(Refused):
         return cls(_status_of(code), code, request_id, message)
 
     def __str__(self) -> str:
-        words = [f"HTTP {self.status}", self.code]
+        words = [f"HTTP {self.status}"]
+        if self.code is not None:
+            words.append(self.code)
         if self.request_id is not None:
             words.append(f"request_id={self.request_id}")
         return " ".join(words)
@@ -129,7 +132,7 @@ class TransportError(OrbitError):
     temporary = True
 
     def __init__(self, reason: str, *, outcome_unknown: bool) -> None:
-        super().__init__(reason, outcome_unknown)
+        OrbitError.__init__(self, reason, outcome_unknown)  # in a ProxyError, super() is HTTPError
         self.reason = reason
         self.outcome_unknown = outcome_unknown
 
@@ -160,6 +163,15 @@ class InvalidResponse(TransportError):
 
     def __str__(self) -> str:
         return super().__str__() if self.outcome_unknown else self.reason
+
+
+class ProxyError(InvalidResponse, HTTPError):
+    """An unsuccessful status without the platform's error body, such as a proxy's 503. It is always temporary."""
+
+    status: int
+    code = None
+    request_id = None
+    message = None
 
 
 class Disconnected(OrbitError):

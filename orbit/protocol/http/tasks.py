@@ -13,11 +13,12 @@ garbage collector would look at each one again and again.
 
 from __future__ import annotations
 
-from enum import StrEnum
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
+
+from orbit.protocol.json.enums import OpenEnum
 
 END = r"\Z"
 """The end of a text in a pattern. In Python `$` also matches before a newline at the end. JSON Schema has only `$`, and
@@ -41,9 +42,11 @@ Code = Annotated[str, Meta(pattern="^[A-Z][A-Z0-9_]*" + END, min_length=1, max_l
 DAY_MS = 86_400_000
 EXECUTION_MS_MIN = 500
 """The minimum time limit of a task or an attempt. Workers stop 250 ms before the end, so they need more than that."""
+# Only new tasks are held to it: a stored submission with less can be repeated.
+_MINIMUM = {"minimum": EXECUTION_MS_MIN}
 
 
-class TaskState(StrEnum):
+class TaskState(OpenEnum):
     """The state of a task. The last four have a result event. NEEDS_REVIEW is not final, but waits for a person."""
 
     WAITING = "WAITING"
@@ -59,14 +62,14 @@ OVER = frozenset({TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, Ta
 """The states with a result event. No worker has the task any more."""
 
 
-class RecoverySafety(StrEnum):
+class RecoverySafety(OpenEnum):
     """Whether a task can be tried again automatically after an attempt with an unknown effect."""
 
     RECONCILE_ONLY = "RECONCILE_ONLY"
     IDEMPOTENT = "IDEMPOTENT"
 
 
-class DeliveryState(StrEnum):
+class DeliveryState(OpenEnum):
     """The state of a delivery. `orbit.server.decide.delivery` has the possible changes."""
 
     PENDING = "PENDING"
@@ -76,7 +79,7 @@ class DeliveryState(StrEnum):
     DISCARDED = "DISCARDED"
 
 
-class Resolution(StrEnum):
+class Resolution(OpenEnum):
     """The outcome that a person records for a task in review."""
 
     SUCCEEDED = "SUCCEEDED"
@@ -84,7 +87,7 @@ class Resolution(StrEnum):
     CANCELLED = "CANCELLED"
 
 
-class EventType(StrEnum):
+class EventType(OpenEnum):
     """The types of events. The first four are result events."""
 
     SUCCEEDED = "task.succeeded"
@@ -104,7 +107,19 @@ class RetryPolicy(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fi
     initial_delay_ms: Annotated[int, Meta(ge=1, le=DAY_MS)] = 1_000
     max_delay_ms: Annotated[int, Meta(ge=1, le=DAY_MS)] = 60_000
     # Can be larger than the task's timeout. Then the smaller one ends the attempt.
-    attempt_timeout_ms: Annotated[int, Meta(ge=EXECUTION_MS_MIN, le=DAY_MS)] = 300_000
+    attempt_timeout_ms: Annotated[int, Meta(le=DAY_MS, extra_json_schema=_MINIMUM)] = 300_000
+
+    # Structs of different classes are never equal, but a task's policy must equal the one that was submitted.
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, RetryPolicy):
+            return NotImplemented
+        return msgspec.structs.astuple(self) == msgspec.structs.astuple(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(msgspec.structs.astuple(self))
 
 
 class TaskRetryPolicy(RetryPolicy, frozen=True, gc=False, kw_only=True, forbid_unknown_fields=False):
@@ -125,7 +140,7 @@ class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fie
     payload_version: Name
     payload: Raw
     recovery_safety: RecoverySafety = RecoverySafety.RECONCILE_ONLY
-    task_timeout_ms: Annotated[int, Meta(ge=EXECUTION_MS_MIN, le=30 * DAY_MS)] = 3_600_000
+    task_timeout_ms: Annotated[int, Meta(le=30 * DAY_MS, extra_json_schema=_MINIMUM)] = 3_600_000
     latest_start_at: Time | UnsetType = UNSET
     retry: RetryPolicy = RetryPolicy()
     priority: Annotated[int, Meta(ge=0, le=9)] = 0

@@ -17,7 +17,7 @@ import msgspec
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.http.tasks import ErrorBody
 from orbit.protocol.json import strict
-from orbit.sdk.errors import HTTPError, InvalidResponse
+from orbit.sdk.errors import HTTPError, InvalidResponse, ProxyError
 
 Header: TypeAlias = Callable[[str], str | None]
 """Returns the value of a header, or None."""
@@ -32,7 +32,7 @@ _SECONDS: Final = re.compile(r"[0-9]{1,9}")
 
 
 def refusal(status: int, header: Header, body: bytes, *, outcome_unknown: bool) -> HTTPError | InvalidResponse:
-    """Return the exception for an unsuccessful answer: an HTTPError if it has an error body of Orbit.
+    """Return the exception for an unsuccessful answer: a ProxyError unless it has an error body of Orbit.
 
     `outcome_unknown` says whether the request may have been carried out if the answer is not from Orbit.
     """
@@ -54,7 +54,8 @@ def foreign(status: int, header: Header, reason: str = "", *, outcome_unknown: b
     """
     media = _MEDIA_TYPE.fullmatch(header("Content-Type") or "")
     named = f"status {status}, {media[1].lower() if media else 'no content type'}, is not an answer from Orbit"
-    return InvalidResponse(
+    kind = ProxyError if status >= 300 else InvalidResponse
+    return kind(
         f"{named}: {reason}" if reason else named,
         outcome_unknown=outcome_unknown,
         retry_after_s=retry_after_s(header),

@@ -21,6 +21,7 @@ from orbit.network.failure import Problem, explain
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.http.tasks import to_json
 from orbit.protocol.json import strict
+from orbit.protocol.json.enums import decode_response
 from orbit.protocol.json.values import Secret, parse_key
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
@@ -197,7 +198,7 @@ class HTTP:
             raise refusal(status, header, answer, outcome_unknown=True)
         try:
             strict.parse(answer, max_bytes=RESPONSE_BYTES, max_depth=self._limits.json_depth)
-            return msgspec.json.decode(answer, type=response)
+            return decode_response(answer, response)
         except InvalidJSON:
             reason = "it is not strict JSON"
         except msgspec.ValidationError:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import re
-from typing import TYPE_CHECKING, Final
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.tasks import EXECUTION_MS_MIN
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, parse_time
 
@@ -20,6 +22,11 @@ if TYPE_CHECKING:
 
 
 _EXPONENT: Final = re.compile(rb"[0-9][eE][+-]?[0-9]")
+_DIGESTED_DEFAULTS: Final = frozenset(
+    {"recovery_safety", "task_timeout_ms", "retry", "priority"}
+    | {"max_attempts", "initial_delay_ms", "max_delay_ms", "attempt_timeout_ms"}
+)
+"""Stored digests contain the defaults of these members, so neither this set nor those defaults may change."""
 
 
 def check(request: SubmitTask, payload: strict.Value, limits: Limits) -> None:
@@ -41,6 +48,15 @@ def check(request: SubmitTask, payload: strict.Value, limits: Limits) -> None:
         strict.number_bounds(payload, limits, "payload")
 
 
+def refusal_if_new(request: SubmitTask) -> InvalidValue | None:
+    """Check the rules that are stricter than in an earlier release. They do not apply to a repeated submission."""
+    if request.task_timeout_ms < EXECUTION_MS_MIN:
+        return InvalidValue("task_timeout_ms", f"must be at least {EXECUTION_MS_MIN}")
+    if request.retry.attempt_timeout_ms < EXECUTION_MS_MIN:
+        return InvalidValue("retry.attempt_timeout_ms", f"must be at least {EXECUTION_MS_MIN}")
+    return None
+
+
 def latest_start(request: SubmitTask) -> datetime | None:
     """Parse the latest start. Raises InvalidValue, also if the date does not exist."""
     if request.latest_start_at is msgspec.UNSET:
@@ -52,12 +68,31 @@ def digest(request: SubmitTask, payload: strict.Value) -> str:
     """Return the SHA-256 of the content, with defaults, sorted keys, no whitespace and canonical times.
 
     So an explicit default is the same as an absent member. The layout of the payload does not matter, but the text of
-    its numbers does. Digests are stored for ever. So a member that is added in a later version must not be included
+    its numbers does. Digests are stored for ever. So a member that is added in a later version is not included
     while it has its default value.
     """
-    content = {name: value for name, value in msgspec.structs.asdict(request).items() if value is not msgspec.UNSET}
+    content = _members(request)
+    content["retry"] = _members(request.retry)
     start = latest_start(request)
     if start is not None:
         content["latest_start_at"] = format_time(start)
     content["payload"] = payload
     return hashlib.sha256(strict.canonical(content)).hexdigest()
+
+
+def _members(struct: msgspec.Struct) -> dict[str, Any]:
+    members = msgspec.structs.asdict(struct)
+    kind: type = type(struct)
+    for name, default in _omitted_defaults(kind).items():
+        if members[name] == default:
+            del members[name]
+    return members
+
+
+@cache
+def _omitted_defaults(kind: type[msgspec.Struct]) -> dict[str, object]:
+    return {
+        field.name: field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        for field in msgspec.structs.fields(kind)
+        if not field.required and field.name not in _DIGESTED_DEFAULTS
+    }

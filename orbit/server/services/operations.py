@@ -55,13 +55,17 @@ class Seen(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """An operation. If it is new, its receipt gets `resource_id`."""
+    """An operation. If it is new, its receipt gets `resource_id`.
+
+    `earlier_sha256` are the digests that earlier releases stored for the same request.
+    """
 
     caller: Caller
     kind: str
     key: str
     content_sha256: str
     resource_id: str
+    earlier_sha256: frozenset[str] = frozenset()
 
     @property
     def identity(self) -> dict[str, str]:
@@ -109,6 +113,12 @@ async def known(tx: Transaction, operation: Operation) -> bool:
     return await tx.fetch_one(_RECEIPT, operation.identity) is not None
 
 
+async def repeated(tx: Transaction, operation: Operation) -> str | None:
+    """Return the resource of the operation if it was already done with the same content."""
+    receipt = await tx.fetch_one(_RECEIPT, operation.identity)
+    return str(receipt[1]) if receipt is not None and receipt[0] == operation.content_sha256 else None
+
+
 async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]:
     """Find the operations of a group that were already done. Return Seen for each of them, and None for the others.
 
@@ -139,7 +149,7 @@ def receipts(new: Sequence[Operation]) -> Asked:
 def same_content(operation: Operation, receipt: tuple[str, str]) -> str:
     """Return the resource of an existing receipt. Raises ApiError IDEMPOTENCY_CONFLICT if its content is different."""
     digest, resource_id = receipt
-    if digest != operation.content_sha256:
+    if digest != operation.content_sha256 and digest not in operation.earlier_sha256:
         raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the operation key was already used with other content")
     return resource_id
 

@@ -168,9 +168,11 @@ def test_an_installed_platform_finds_the_schemas_of_the_checkout(wheel: Wheel) -
     assert text == "".join((protocol / name).read_text() for name in ("worker.schema.json", "events.schema.json"))
 
 
-def test_the_package_alone_brings_no_database_driver(wheel: Wheel) -> None:
-    assert not distributions(wheel, wheel.requirements()) & DRIVERS
-    assert distributions(wheel, wheel.requirements("receiver")) >= DRIVERS
+def test_the_package_alone_runs_the_receiver(wheel: Wheel) -> None:
+    done = wheel.start("receiver", "consume", "--help")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "Provides-Extra: receiver" in wheel.read("METADATA")
+    assert distributions(wheel, wheel.requirements()) >= DRIVERS
 
 
 def test_the_sdk_and_the_clients_commands_need_no_extra(wheel: Wheel) -> None:
@@ -183,7 +185,6 @@ def test_the_sdk_and_the_clients_commands_need_no_extra(wheel: Wheel) -> None:
 @pytest.mark.parametrize(
     ("program", "extra"),
     [
-        (("receiver",), "receiver"),
         (("orbit-admin",), "server"),
         (("orbit", "serve"), "server"),
         (("orbit-sandbox",), "sandbox"),

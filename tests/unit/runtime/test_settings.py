@@ -63,7 +63,7 @@ def test_a_variable_and_a_file_lose_the_line_end_at_their_end_and_nothing_else(
 @pytest.mark.parametrize(
     ("text", "kind"),
     [
-        ("hidden\n\n", "contains a line end"),
+        ("hidden\n\nmore", "contains a line end"),
         ("hid\r\nden", "contains a line end"),
         ("hidden\t", "contains a tab"),
         ("\ufeffhidden", "contains a byte order mark"),

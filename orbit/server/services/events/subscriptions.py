@@ -6,7 +6,6 @@ deliveries are kept, and it still counts against the namespace's limit.
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,14 +14,15 @@ from sqlalchemy import bindparam, func, insert, literal_column, select, update
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import CreateSubscription, EventType, Subscription, SubscriptionPage
-from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, new_id
+from orbit.server.decide.subscription import digest, earlier_digests
 from orbit.server.records.tables import namespaces, queues, subscriptions
 from orbit.server.services.access import check_queue, not_found, reach
 from orbit.server.services.operations import Operation, known, once
 from orbit.server.wake import subscription_key
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
@@ -93,9 +93,11 @@ class SubscriptionRow:
 
 
 async def create(
-    platform: Platform, caller: Caller, operation_key: str, request: CreateSubscription
+    platform: Platform, caller: Caller, operation_key: str, request: CreateSubscription, defaulted: Collection[str] = ()
 ) -> tuple[Subscription, bool]:
     """Create a subscription, once for each operation key. Return it, and whether this call created it.
+
+    `defaulted` are the members that the program may have omitted.
 
     The caller's permission was already checked. Raises InvalidValue, ApiError (NOT_FOUND, PERMISSION_DENIED,
     IDEMPOTENCY_CONFLICT, RESOURCE_EXHAUSTED) and the errors of `operations.once`. After a cancellation, the next call
@@ -110,7 +112,8 @@ async def create(
         caller=caller,
         kind="subscriptions.create",
         key=operation_key,
-        content_sha256=_digest(request, types),
+        content_sha256=digest(request),
+        earlier_sha256=earlier_digests(request, defaulted),
         resource_id=subscription_id,
     )
 
@@ -237,14 +240,3 @@ def _shown(row: SubscriptionRow) -> Subscription:
         created_at=format_time(row.created_at),
         updated_at=format_time(row.updated_at),
     )
-
-
-def _digest(request: CreateSubscription, types: list[EventType]) -> str:
-    """Return the SHA-256 of the content, including defaults. The order of the types does not matter."""
-    content: strict.Value = {
-        "queue_id": request.queue_id,
-        "event_types": [one.value for one in types],
-        "window": request.window,
-        "attempt_budget": request.attempt_budget,
-    }
-    return hashlib.sha256(strict.canonical(content)).hexdigest()

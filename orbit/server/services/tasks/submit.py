@@ -14,7 +14,7 @@ from orbit.protocol.json.values import new_ids
 from orbit.server.decide import submission
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services.access import Caller, check_queue
-from orbit.server.services.operations import Operation, Seen, find, receipts, same_content, settle
+from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
 from orbit.server.services.workers.direct import DirectClaim
 
 if TYPE_CHECKING:
@@ -53,10 +53,18 @@ async def submit(platform: Platform, caller: Caller, operation_key: str, asked: 
     """Create a task and return its row. If this key created one before, return the id of that task instead.
 
     The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, IDEMPOTENCY_CONFLICT)
-    and what `operations.settle` raises. After a cancellation, the next call with the same key finds out the outcome.
+    or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the same key
+    finds out the outcome.
     """
     await check_queue(platform.pool, caller, asked.request.queue_id, platform.limits)
     new = _New.of(caller, operation_key, asked, *new_ids(2))
+    if (refusal := submission.refusal_if_new(asked.request)) is not None:
+        stored = await platform.pool.read(
+            lambda tx: repeated(tx, new.operation), budget_s=platform.limits.transaction_s
+        )
+        if stored is None:
+            raise refusal
+        return stored
     written: TaskRow | None = None
 
     async def accept() -> None:
@@ -83,7 +91,7 @@ async def submit_many(
     first: dict[str, int] = {}
     for number, (operation_key, one) in enumerate(asked):
         # The others are submitted alone, after these: they are refused, or the same as an earlier one.
-        if one.request.queue_id == caller.queue_id:
+        if one.request.queue_id == caller.queue_id and submission.refusal_if_new(one.request) is None:
             first.setdefault(operation_key, number)
     together = list(first.values())
     # Tasks of the same time are started in the order of their ids.

@@ -75,6 +75,7 @@ class Call:
     operation_key: str
     request: Any
     document: Value
+    headers: Mapping[str, str]
     trace: TraceContext | None = None
 
 
@@ -185,6 +186,7 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
             operation_key=operation_key,
             request=content,
             document=document,
+            headers=request.headers,
             trace=_trace(request) if endpoint.traced else None,
         )
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import (
     CreateSubscription,
@@ -22,9 +24,11 @@ from orbit.protocol.http.tasks import (
     Subscription,
     SubscriptionPage,
 )
+from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues
 from orbit.server.services.access import Permission
 from orbit.server.services.events import administration, subscriptions
+from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
 from orbit.server.web.http.tasks import TASKS
@@ -49,7 +53,11 @@ async def _limit_queue(call: Call) -> Answer:
 
 
 async def _create_subscription(call: Call) -> Answer:
-    subscription, created = await subscriptions.create(call.platform, call.caller, call.operation_key, call.request)
+    assert isinstance(call.document, dict)
+    defaulted = [name for name in DEFAULTS if is_sdk(call.headers) or name not in call.document]
+    subscription, created = await subscriptions.create(
+        call.platform, call.caller, call.operation_key, call.request, defaulted
+    )
     return Answer(subscription, created=created)
 
 
@@ -73,9 +81,10 @@ async def _resume_subscription(call: Call) -> Answer:
 
 async def _list_deliveries(call: Call) -> Answer:
     subscription_id, state = call.path["subscription_id"], call.query.get("state")
-    return Answer(
-        await administration.list_page(call.platform, call.caller, subscription_id, *place(call, None), state=state)
-    )
+    page = await administration.list_page(call.platform, call.caller, subscription_id, *place(call, None), state=state)
+    if is_first_sdk(call.headers):
+        page = replace(page, deliveries=[one for one in page.deliveries if one.state is not DeliveryState.DISCARDED])
+    return Answer(page)
 
 
 def _parse_state(text: str) -> DeliveryState:

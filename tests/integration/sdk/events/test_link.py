@@ -91,8 +91,8 @@ async def test_what_answers_in_orbits_place_ends_no_consumer(caplog: pytest.LogC
             await orbit.until(lambda: delivery.state == "ACKED")
         assert (orbit.lookups, orbit.dials) == (len(FOREIGN) + 1, 2 * len(FOREIGN) + 1)
     for status in FOREIGN:
-        assert f"InvalidResponse: status {status}, text/html, is not an answer from Orbit" in caplog.text
-        assert f"InvalidResponse: status {status}, no content type, is not an answer from Orbit" in caplog.text
+        assert f"status {status}, text/html, is not an answer from Orbit" in caplog.text
+        assert f"status {status}, no content type, is not an answer from Orbit" in caplog.text
 
 
 async def test_the_consumer_waits_for_as_long_as_a_proxy_asks() -> None:
