@@ -73,7 +73,7 @@ def _read(name: str) -> Statement:
 STEPS: Final[tuple[Step, ...]] = (
     Step(2, "create the table receiver_quarantine", _read("2-quarantine.sql"), QUARANTINE_SHAPE),
 )
-"""All steps, in the order of their versions. Never change one that was released."""
+"""All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
 
 def missing(version: int, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
@@ -129,7 +129,9 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
     if hidden := [name for name, shape in found.items() if not shape.columns and shape is not VIEW]:
         raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
     differences = judge_shape(wanted, found)
-    if wrong := [*differences.breaking, *differences.unwelcome]:
+    # Steps only add, so what this receiver does not know in newer tables is no sign of a mistake.
+    unwelcome = () if version > steps[-1].version else differences.unwelcome
+    if wrong := [*differences.breaking, *unwelcome]:
         raise MigrationRefused(
             f"somebody has changed the tables of version {version}: {'; '.join(map(str, wrong))}. Nothing was changed;"
             " undo this first"
@@ -147,7 +149,4 @@ def _version(comment: str | None, steps: Sequence[Step]) -> int:
             f"the comment of {receiver_quarantine.name} does not say which version the tables have, such as"
             f" {example!r}; set it back"
         )
-    version = int(found[1])
-    if version > steps[-1].version:
-        raise MigrationRefused(f"the tables have version {version}, from a newer receiver; upgrade this one")
-    return version
+    return int(found[1])

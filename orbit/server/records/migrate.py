@@ -1,13 +1,17 @@
-"""Update a platform database to the schema of this version, and refuse to use any other schema.
+"""Update a platform database to the schema of this version, and refuse to use an incompatible schema.
 
 A migration holds a named lock of MySQL (manual, 14.14 "Locking Functions") on the same connection that runs the DDL. So
 two migrations never run at the same time, and the lock is released if the process dies. Each revision is one DDL
 statement that can be repeated. So after a failure, just run the migration again.
+
+The comment of `alembic_version` names the oldest revision whose nodes can use the schema. So a node can judge a
+revision that it has never heard of.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from functools import cache, partial
 from importlib import resources
 from typing import TYPE_CHECKING, Final
@@ -15,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import pymysql
 from alembic.command import upgrade
 from alembic.config import Config
+from alembic.runtime.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from alembic.util import CommandError
 from sqlalchemy import NullPool, create_engine, text
@@ -25,6 +30,8 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sqlalchemy import Connection
 
     from orbit.mysql.pool import LanePool
@@ -37,9 +44,22 @@ METADATA_LOCK_TIMEOUT_S: Final = 30
 ROW_LOCK_TIMEOUT_S: Final = 30
 READ_BUDGET_S: Final = 5.0
 
+FIRST_COMPATIBLE: Final = "0028"
+"""The revisions after this one only add. Nodes from before it need exactly their own revision."""
+
+TABLE_ACCESS_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
 
-_CURRENT: Final = text("SELECT version_num FROM alembic_version")
+_HARM: Final = "this migration harms running nodes of 0.1.0: they stop being ready, and their tasks can fail"
+_DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")
+_CURRENT: Final = text(
+    "SELECT version_num, (SELECT table_comment FROM information_schema.tables"
+    " WHERE table_schema = DATABASE() AND table_name = 'alembic_version') FROM alembic_version"
+)
+_NODE_CONNECTIONS: Final = (
+    "SELECT COUNT(*) FROM information_schema.processlist JOIN performance_schema.{} ON processlist_id = id"
+    " WHERE db = DATABASE() AND attr_name = 'program_name' AND attr_value REGEXP '^node-'"
+)
 _LOCK: Final = text("SELECT GET_LOCK(:name, :seconds)")
 
 
@@ -59,12 +79,28 @@ def head_revision() -> str:
     return head
 
 
-def migrate(dsn: DSN | str, *, revision: str = "head", lock_timeout_s: int = LOCK_TIMEOUT_S) -> None:
+def is_compatible(needed: str, found: str, comment: str) -> bool:
+    """Whether a node of the revision `needed` can use a schema with this revision and comment. No I/O."""
+    declared = _DECLARATION.fullmatch(comment)
+    return found == needed or (declared is not None and found.isdecimal() and declared[1] <= needed < found)
+
+
+def migrate(
+    dsn: DSN | str,
+    *,
+    revision: str = "head",
+    lock_timeout_s: int = LOCK_TIMEOUT_S,
+    force: bool = False,
+    warn: Callable[[str], object] = lambda _: None,
+) -> None:
     """Run the missing revisions, up to `revision`. It is always safe to run this again.
 
     The account needs the privileges CREATE, ALTER, INDEX, and SELECT, INSERT, UPDATE, DELETE on Alembic's table. Raises
     MigrationError if the database cannot be reached or refuses a statement, if another migration holds the lock for
-    longer than `lock_timeout_s`, or if the schema is from a newer version.
+    longer than `lock_timeout_s`, or if the schema is newer and not compatible.
+
+    A migration that harms nodes raises MigrationError if it sees one, unless `force` is set. It cannot see every node,
+    so otherwise it calls `warn`. Both happen before the first change.
     """
     target = DSN.parse(dsn, source="DSN") if isinstance(dsn, str) else dsn
     open_connection = partial(
@@ -74,6 +110,17 @@ def migrate(dsn: DSN | str, *, revision: str = "head", lock_timeout_s: int = LOC
     try:
         with engine.connect() as connection:
             _lock(connection, target, lock_timeout_s)
+            if MigrationContext.configure(connection).get_current_revision() is not None:
+                found, comment = connection.execute(_CURRENT).one()
+                if is_compatible(head_revision(), found, comment):
+                    return
+                if found < FIRST_COMPATIBLE and found != revision:
+                    if not force and _sees_nodes(connection):
+                        raise MigrationError(
+                            f"a node is connected, and {_HARM}. Nothing was changed. Stop all nodes and run this"
+                            " again, or accept the harm with --force"
+                        )
+                    warn(f"{_HARM}; stop any that still run")
             config = alembic_config()
             config.attributes["connection"] = connection
             upgrade(config, revision)
@@ -91,21 +138,21 @@ def migrate(dsn: DSN | str, *, revision: str = "head", lock_timeout_s: int = LOC
 
 
 async def check_schema(pool: LanePool) -> None:
-    """Raise UnknownSchema if the database has an older or newer schema.
+    """Raise UnknownSchema if the database has an older schema, or a newer one that is not compatible.
 
     Raises the errors of orbit.mysql if the database does not answer. Safe to cancel.
     """
 
-    async def work(tx: Transaction) -> list[str]:
-        return [str(revision) for (revision,) in await tx.fetch(_CURRENT)]
+    async def work(tx: Transaction) -> dict[str, str]:
+        return {str(revision): str(comment) for revision, comment in await tx.fetch(_CURRENT)}
 
     try:
         found = await pool.read(work, budget_s=READ_BUDGET_S)
     except NotCommitted as failure:
         if failure.errno != NO_SUCH_TABLE:
             raise
-        found = []
-    if found != [head_revision()]:
+        found = {}
+    if len(found) != 1 or not all(is_compatible(head_revision(), *row) for row in found.items()):
         raise UnknownSchema(
             f"the database has schema revision {', '.join(found) or 'none'}, but this version needs {head_revision()};"
             " run orbit-admin migrate in the same version"
@@ -130,6 +177,20 @@ def _lock(connection: Connection, dsn: DSN, timeout_s: int) -> None:
     """Take the lock for migrations of this database. It is released when the connection ends."""
     if connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": timeout_s}) != 1:
         raise MigrationError("another migration of this database is still running")
+
+
+def _sees_nodes(connection: Connection) -> bool:
+    """Whether a node is connected to this database. Its sweeper keeps a connection open, even without any load.
+
+    Nodes of other accounts are only visible with PROCESS and with SELECT on performance_schema.
+    """
+    for table in ("session_connect_attrs", "session_account_connect_attrs"):
+        try:
+            return bool(connection.scalar(text(_NODE_CONNECTIONS.format(table))))
+        except DBAPIError as error:
+            if error.orig is None or error.orig.args[0] not in {TABLE_ACCESS_DENIED, NO_SUCH_TABLE}:
+                raise
+    return False
 
 
 def _describe(origin: BaseException | None) -> str:

@@ -32,15 +32,17 @@ def main() -> None:
 
 
 @main.command()
-def migrate() -> None:
+@click.option("--force", is_flag=True, help="Migrate even if this harms nodes that are connected.")
+def migrate(*, force: bool) -> None:
     """Update the database to the schema of this version.
 
-    Stop all nodes of other versions first.
+    Nodes can go on meanwhile, except those of 0.1.0: if one of them is seen, nothing is changed. A newer schema that is
+    compatible stays as it is.
     """
     dsn = database(Environment(os.environ))
     with errors_end_the_command():
         run(check_server_of(dsn))
-        bring_up_to_date(dsn)
+        bring_up_to_date(dsn, force=force, warn=lambda harm: click.echo(f"Warning: {harm}", err=True))
         write_lines("orbit_schema_migrated=true")
 
 

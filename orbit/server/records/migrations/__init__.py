@@ -3,5 +3,6 @@
 MySQL commits each DDL statement separately. So a revision has exactly one statement, which can be repeated: after a
 crash between the statement and the update of `alembic_version`, the next run repeats it. Never change an existing
 revision. `tables.py` has the result of all revisions, and a test compares both. There are no downgrades; restore a
-backup instead. Only `records.migrate` runs the revisions.
+backup instead. A new revision only adds, because older nodes go on using the schema.
+Only `records.migrate` runs the revisions.
 """

@@ -16,3 +16,15 @@ def has_column(table: str, column: str) -> bool:
         {"table": table, "column": column},
     )
     return bool(found)
+
+
+def has_index(table: str, index: str) -> bool:
+    """Whether a table already has this index."""
+    found = op.get_bind().scalar(
+        text(
+            "SELECT COUNT(*) FROM information_schema.statistics"
+            " WHERE table_schema = DATABASE() AND table_name = :table AND index_name = :index"
+        ),
+        {"table": table, "index": index},
+    )
+    return bool(found)

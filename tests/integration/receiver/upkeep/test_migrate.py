@@ -85,9 +85,9 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
     assert comment(old.admin) == "Result Inbox, version 3"
     assert [step.version for step in await migrate(old.admin, steps=MORE)] == [4]
     assert comment(old.admin) == "Result Inbox, version 4"
-    # A receiver of the version before does not know these tables.
-    with pytest.raises(MigrationRefused, match="the tables have version 4, from a newer receiver"):
-        await migrate(old.admin, steps=STEPS)
+    # The deploy script of an older receiver still works, and leaves the newer tables alone.
+    assert list(await migrate(old.admin, steps=STEPS)) == []
+    assert comment(old.admin) == "Result Inbox, version 4"
 
 
 HELD: Final = Step(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from alembic.script import ScriptDirectory
+from sqlalchemy import Engine, event
 from sqlalchemy.schema import CreateIndex, CreateTable
 
 from orbit.mysql.pool import LanePool
@@ -18,11 +20,13 @@ from orbit.mysql.statement import DIALECT
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records.migrate import (
+    FIRST_COMPATIBLE,
     MigrationError,
     UnknownSchema,
     alembic_config,
     check_schema,
     head_revision,
+    is_compatible,
     lock_name,
     migrate,
 )
@@ -90,7 +94,7 @@ def test_the_migrations_add_up_to_the_tables_that_queries_are_made_from(mysql: M
 
         found, wanted = shape(mysql, empty_dsn), shape(mysql, drawn)
 
-    assert len(wanted["tables"]) == 16
+    assert len(wanted["tables"]) == len(metadata.tables)
     for what, rows in wanted.items():
         assert found[what] == rows, what
 
@@ -124,7 +128,7 @@ def test_a_run_that_stopped_between_statement_and_note_is_repeated(
     migrate(empty_dsn)
 
     assert ask(mysql, empty_dsn, "SELECT version_num FROM alembic_version") == [(head_revision(),)]
-    assert len(shape(mysql, empty_dsn)["tables"]) == 16
+    assert len(shape(mysql, empty_dsn)["tables"]) == len(metadata.tables)
 
 
 def test_receipts_of_before_are_named_by_their_instances(mysql: MySQLServer, empty_dsn: DSN) -> None:
@@ -203,12 +207,14 @@ def test_databases_side_by_side_do_not_wait_for_each_other(mysql: MySQLServer, e
         cursor.execute("SELECT GET_LOCK(%s, 0)", (lock_name(other),))
         migrate(empty_dsn, lock_timeout_s=0)
 
-    assert len(shape(mysql, empty_dsn)["tables"]) == 16
+    assert len(shape(mysql, empty_dsn)["tables"]) == len(metadata.tables)
 
 
 def test_a_schema_of_another_version_is_left_alone(mysql: MySQLServer, empty_dsn: DSN) -> None:
     migrate(empty_dsn)
     ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = '9999'")
+    migrate(empty_dsn)
+    ask(mysql, empty_dsn, "ALTER TABLE alembic_version COMMENT 'Orbit, compatible with 9999'")
 
     with pytest.raises(MigrationError, match="another version"):
         migrate(empty_dsn)
@@ -227,21 +233,104 @@ def test_a_refusal_says_the_number_and_neither_password_nor_text(empty_dsn: DSN)
     assert empty_dsn.user not in str(caught.value)
 
 
-@pytest.mark.parametrize("state", ["empty", "older", "newer", "known"])
-async def test_a_server_serves_the_schema_that_it_knows_and_no_other(
-    mysql: MySQLServer, empty_dsn: DSN, state: str
-) -> None:
+@pytest.mark.parametrize("state", ["empty", "older", "newer", "undeclared", "incompatible", "known"])
+async def test_a_server_serves_a_compatible_schema_and_no_other(mysql: MySQLServer, empty_dsn: DSN, state: str) -> None:
     if state != "empty":
         await asyncio.to_thread(migrate, empty_dsn)
-    if state in {"older", "newer"}:
+    if comment := {"undeclared": "other", "incompatible": "Orbit, compatible with 9999"}.get(state):
+        ask(mysql, empty_dsn, "ALTER TABLE alembic_version COMMENT %s", comment)
+    if state not in {"empty", "known"}:
         version = revisions()[-2] if state == "older" else "9999"
         ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = %s", version)
     pool = LanePool(empty_dsn, 1, name="check")
     try:
-        if state == "known":
+        if state in {"known", "newer"}:
             await check_schema(pool)
         else:
             with pytest.raises(UnknownSchema, match=f"needs {head_revision()}"):
                 await check_schema(pool)
     finally:
         await pool.close()
+
+
+HARMLESS = re.compile(r"\s*(SELECT|SHOW|DESCRIBE|CREATE TABLE|CREATE INDEX|ALTER TABLE|UPDATE alembic_version)\s")
+
+
+def harm(mysql, dsn, before, statements):
+    """What has happened since the shape `before` that is more than an addition."""
+    after = shape(mysql, dsn)
+    found = [statement for statement in statements if not HARMLESS.match(statement)]
+    tables = {row[0] for row in before["tables"]}
+    for what in SHAPE:
+        # Queries name their columns, so the position does not matter.
+        old, new = ({row[:1] + row[2:] if what == "columns" else row for row in one[what]} for one in (before, after))
+        found += [f"changed or removed: {row}" for row in old - new]
+        for row in (row for row in new - old if row[0] in tables):
+            if what == "constraints" or (what == "columns" and row[3:5] == ("NO", None)):
+                found.append(f"can refuse the rows of older nodes: {row}")
+    ((comment,),) = ask(
+        mysql,
+        dsn,
+        "SELECT table_comment FROM information_schema.tables"
+        " WHERE table_schema = DATABASE() AND table_name = 'alembic_version'",
+    )
+    return found if is_compatible(FIRST_COMPATIBLE, "9999", comment) else [*found, "not declared compatible"]
+
+
+def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
+    known, statements = revisions(), []
+    assert known == [f"{number + 1:04}" for number in range(len(known))], "nodes compare revisions by their numbers"
+    first = known.index(FIRST_COMPATIBLE)
+    migrate(empty_dsn, revision=known[first - 1])
+
+    def note(_connection, _cursor, statement, *_):
+        statements.append(statement)
+
+    event.listen(Engine, "before_cursor_execute", note)
+    try:
+        for revision in known[first:]:
+            before = shape(mysql, empty_dsn)
+            migrate(empty_dsn, revision=revision)
+            assert harm(mysql, empty_dsn, before, statements) == [], revision
+    finally:
+        event.remove(Engine, "before_cursor_execute", note)
+    assert any(statement.startswith("ALTER") for statement in statements)
+
+
+def test_more_than_an_addition_is_noticed(mysql, empty_dsn):
+    migrate(empty_dsn)
+    for statement, harms in {
+        "CREATE TABLE later (a INT PRIMARY KEY)": False,
+        "ALTER TABLE later ADD b INT FIRST, ADD c INT NOT NULL DEFAULT 0, ADD INDEX by_b (b)": False,
+        "ALTER TABLE later ADD d INT NOT NULL": True,
+        "ALTER TABLE later ALTER c DROP DEFAULT": True,
+        "ALTER TABLE later MODIFY b TINYINT": True,
+        "ALTER TABLE later ADD UNIQUE (c)": True,
+        "ALTER TABLE later DROP INDEX by_b": True,
+        "ALTER TABLE later DROP d": True,
+        "ALTER TABLE later RENAME other": True,
+        "DELETE FROM tasks": True,
+        "ALTER TABLE alembic_version COMMENT ''": True,
+    }.items():
+        before = shape(mysql, empty_dsn)
+        ask(mysql, empty_dsn, statement)
+        assert bool(harm(mysql, empty_dsn, before, [statement])) == harms, statement
+
+
+@pytest.mark.parametrize(("program", "force"), [("node", True), ("backup", False)])
+async def test_only_a_node_stops_a_harmful_migration(mysql, empty_dsn, program, force):
+    migrate(empty_dsn, revision="0016")
+    before, warned_at = shape(mysql, empty_dsn), []
+    pool = LanePool(empty_dsn, 1, name=program)
+    try:
+        with pytest.raises(UnknownSchema):
+            await check_schema(pool)
+        if force:
+            for account in (empty_dsn, mysql.admin.with_database(empty_dsn.database)):
+                with pytest.raises(MigrationError, match="a node is connected"):
+                    migrate(account)
+        migrate(empty_dsn, force=force, warn=lambda _: warned_at.append(shape(mysql, empty_dsn)))
+        await check_schema(pool)
+    finally:
+        await pool.close()
+    assert warned_at == [before]
