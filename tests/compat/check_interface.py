@@ -1,0 +1,100 @@
+"""Public names, signatures, commands and flags of each release are still there."""
+
+import functools
+import json
+import shutil
+import subprocess
+
+import griffe
+import pytest
+
+from tests.compat.releases import PROGRAMS, RELEASES, TODAY, Tree, extract
+
+ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
+PUBLIC = (
+    "orbit.sdk",
+    "orbit.sdk.sync",
+    "orbit.sdk.testing",
+    "orbit.sandbox",
+    "orbit.sandbox.pytest_plugin",
+    "receiver",
+    "receiver.testing",
+    *(f"orbit.protocol.{name}" for name in ALIASES),
+)
+# The releases disagree about the fifth argument. Sandbox accepts both, which its signature cannot show.
+HANDLED = {"a225e8d": {"orbit.sandbox.stack.Sandbox.__init__: Positional parameter was moved: credentials_file"}}
+
+
+@functools.cache
+def modules(tree):
+    loader = griffe.GriffeLoader(search_paths=[tree.root], allow_inspection=False)
+    for package in ("orbit", "receiver"):
+        loader.load(package, try_relative_path=False)
+    paths = {name: tree.root / name.replace(".", "/") for name in PUBLIC}
+    found = {
+        name: loader.modules_collection[name]
+        for name, path in paths.items()
+        if path.is_dir() or path.with_suffix(".py").exists()
+    }
+    for module in found.values():
+        for member in module.members.values():
+            if not member.is_alias and member.is_module:
+                member.public = False
+    return found
+
+
+def broken_names(old, new):
+    for name, module in modules(old).items():
+        if name not in modules(new):
+            yield f"{name} was removed"
+            continue
+        for change in griffe.find_breaking_changes(module, modules(new)[name]):
+            # griffe compares the source text of values, which changes with every renamed local variable.
+            if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
+                detail = getattr(change.old_value or change.new_value, "name", "")
+                yield f"{change.obj.path}: {change.kind.value}: {detail}"
+
+
+@functools.cache
+def inputs(tree):
+    return json.loads(tree.run({}, PROGRAMS / "inputs.py", *modules(tree)))
+
+
+def broken_inputs(old, new):
+    for name, before in inputs(old).items():
+        if (after := inputs(new).get(name)) is None:
+            yield f"{name} was removed"
+            continue
+        yield from (f"{name} {one} was removed" for one in before.keys() - after.keys())
+        yield from (f"{name} {one} is now required" for one in after if after[one] and not before.get(one))
+
+
+def test_names_and_signatures(release):
+    broken = set(broken_names(release, TODAY)) - HANDLED.get(release.root.name, set())
+    assert not broken, "\n".join(broken)
+
+
+def test_commands_flags_and_fields(release):
+    broken = list(broken_inputs(release, TODAY))
+    assert not broken, "\n".join(broken)
+
+
+def test_a_removed_name_and_a_removed_flag_are_found(release, tmp_path):
+    for package in ("orbit", "receiver"):
+        shutil.copytree(TODAY.root / package, tmp_path / package)
+    for name in ("pyproject.toml", "schema.sql"):
+        shutil.copy(TODAY.root / name, tmp_path)
+    exports = tmp_path / "orbit/sdk/__init__.py"
+    exports.write_text(exports.read_text().replace('    "Welcome",\n', "").replace(", Welcome", ""))
+    for path in (tmp_path / "orbit/server").rglob("*.py"):
+        if '"--output"' in (text := path.read_text()):
+            path.write_text(text.replace('"--output"', '"--into"'))
+
+    assert any("Welcome" in one and "removed" in one for one in broken_names(release, Tree(tmp_path)))
+    assert "orbit-admin bootstrap --output was removed" in broken_inputs(release, Tree(tmp_path))
+
+
+def test_a_shallow_clone_is_told_what_to_do(tmp_path):
+    subprocess.run(["git", "clone", "--quiet", "--bare", "--depth=1", TODAY.root.as_uri(), tmp_path], check=True)
+    with pytest.raises(LookupError, match="git fetch --unshallow"):
+        extract(RELEASES[0], tmp_path, repository=tmp_path)

@@ -1,0 +1,47 @@
+"""What a database holds, and what of that a migration has lost."""
+
+from collections import Counter
+
+import pymysql
+
+
+def query(dsn, sql):
+    with (
+        pymysql.connect(
+            host=dsn.host, port=dsn.port, user=dsn.user, password=dsn.password, database=dsn.database, autocommit=True
+        ) as connection,
+        connection.cursor() as cursor,
+    ):
+        cursor.execute(sql)
+        return cursor.fetchall()
+
+
+def columns(dsn):
+    """Return for each column whether it has a default, and whether an INSERT may leave it out."""
+    found = query(
+        dsn,
+        "SELECT table_name, column_name, column_default IS NOT NULL,"
+        " column_default IS NOT NULL OR is_nullable = 'YES' OR extra REGEXP 'auto_increment|GENERATED'"
+        " FROM information_schema.columns WHERE table_schema = DATABASE()",
+    )
+    return {(table, column): (default, optional) for table, column, default, optional in found}
+
+
+def broken_columns(before, after):
+    """Return the columns that make a statement of the earlier version fail or store something else."""
+    tables = {table for table, _ in before}
+    broken = before.keys() - after.keys()
+    for name, (default, optional) in after.items():
+        had_default, was_optional = before.get(name, (False, name[0] in tables))
+        if (had_default and not default) or (was_optional and not optional):
+            broken.add(name)
+    return broken
+
+
+def rows(dsn, names):
+    """Return all rows, with only these columns."""
+    found = {}
+    for table in {table for table, _ in names} - {"alembic_version"}:
+        selected = ", ".join(f"`{column}`" for owner, column in names if owner == table)
+        found[table] = Counter(query(dsn, f"SELECT {selected} FROM `{table}`"))
+    return found
