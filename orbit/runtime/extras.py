@@ -16,6 +16,9 @@ def load(where: str, extra: str | None = None) -> Any:
     """Import `module:attribute`. Raises MissingExtra if a library of the extra is not installed."""
     module, _, attribute = where.partition(":")
     try:
+        if extra == "sandbox":
+            # Only its node needs the server's libraries, and that starts after MySQL has been downloaded.
+            import_module("httptools")
         return getattr(import_module(module), attribute)
     except ModuleNotFoundError as error:
         # If a module of this project is missing, the package is broken, and installing an extra does not help.
