@@ -3,7 +3,7 @@ import pytest
 from tests.compat.releases import RELEASES, extract
 
 
-@pytest.fixture(scope="session", params=[pytest.param(one, marks=pytest.mark.xdist_group(one)) for one in RELEASES])
+@pytest.fixture(scope="session", params=RELEASES)
 def release(request, tmp_path_factory):
     try:
         return extract(request.param, tmp_path_factory.mktemp(request.param, numbered=False))

@@ -1,14 +1,21 @@
 """What a database holds, and what of that a migration has lost."""
 
 from collections import Counter
+from urllib.parse import unquote, urlsplit
 
 import pymysql
 
 
 def query(dsn, sql):
+    url = urlsplit(dsn.render())
     with (
         pymysql.connect(
-            host=dsn.host, port=dsn.port, user=dsn.user, password=dsn.password, database=dsn.database, autocommit=True
+            host=url.hostname,
+            port=url.port,
+            user=url.username,
+            password=unquote(url.password),
+            database=url.path[1:],
+            autocommit=True,
         ) as connection,
         connection.cursor() as cursor,
     ):
