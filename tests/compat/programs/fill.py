@@ -15,6 +15,7 @@ else:
     from orbit.protocol import http_v1 as http
 
 key = sdk.new_worker_message_id
+RESULTS = [http.EventType[name] for name in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")]
 
 
 def end_leases(subscription):
@@ -36,7 +37,7 @@ async def main():
     versions = {"handler_version": "v1", "payload_version": "v1"}
 
     async def subscribe(**options):
-        request = http.CreateSubscription(queue_id=queue, event_types=list(http.EventType), **options)
+        request = http.CreateSubscription(queue_id=queue, event_types=RESULTS, **options)
         return (await client.create_subscription(key(), request)).subscription_id
 
     async def submit(handler):
@@ -53,6 +54,7 @@ async def main():
     async def hold(_):
         await asyncio.Event().wait()
 
+    await subscribe()  # nobody consumes it
     pending, expired, leased = await subscribe(), await subscribe(attempt_budget=1), await subscribe()
     await submit("nobody")
     await client.cancel_task(await submit("nobody"))
