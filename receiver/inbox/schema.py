@@ -1,4 +1,4 @@
-"""The tables as SQLAlchemy Core: the two of `schema.sql`, and the quarantine of `receiver.upkeep`.
+"""The tables as SQLAlchemy Core: the two of `schema.sql`, and those of `receiver.upkeep`.
 
 Users create tables from `metadata`, so it is complete, with the comments. A test compares it with the SQL in a real
 database. A table that is added to it is also known to `include_name` and to the checks of `receiver init`.
@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sqlalchemy import Column, MetaData, String, Table
-from sqlalchemy.dialects.mysql import BIGINT, DATETIME, MEDIUMTEXT, TINYINT
+from sqlalchemy.dialects.mysql import BIGINT, DATETIME, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import expected_shape
 
@@ -85,7 +85,19 @@ receiver_quarantine: Final = Table(
     _time("first_seen_at", comment="第一次被拒绝的时间，数据库时钟的 UTC"),
     _time("last_seen_at", comment="最近一次被拒绝的时间，数据库时钟的 UTC"),
     _time("discarded_at", nullable=True, comment="有人决定放弃该事件的时间，未放弃时为 NULL"),
-    comment="Result Inbox, version 2",  # `receiver migrate` reads the version of all tables here
+    comment="Result Inbox, version 2",  # `receiver migrate` takes the highest version of all comments
+    **_OPTIONS,
+)
+
+receiver_state: Final = Table(
+    "receiver_state",
+    metadata,
+    _consumer_name(comment="接收用途的固定名称，与收件箱一致"),
+    _id("queue_id", primary_key=True, comment="状态所属队列的标识"),
+    Column("name", String(128), primary_key=True, nullable=False, comment="状态项的名称"),
+    Column("value", TEXT(), nullable=False, comment="状态项的值"),
+    _time("updated_at", comment="最近一次写入的时间，数据库时钟的 UTC"),
+    comment="Result Inbox, version 3",
     **_OPTIONS,
 )
 
@@ -97,6 +109,9 @@ SHAPES: Final = {table.name: expected_shape(table) for table in TABLES}
 
 QUARANTINE_SHAPE: Final = {receiver_quarantine.name: expected_shape(receiver_quarantine)}
 """The expected shape of the quarantine. Without this table, refused events are only logged."""
+
+STATE_SHAPE: Final = {receiver_state.name: expected_shape(receiver_state)}
+"""The expected shape of the state. Without this table, a receiver cannot be bound to its subscription."""
 
 PLATFORM_TABLES: Final = frozenset(
     {

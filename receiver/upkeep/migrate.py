@@ -1,9 +1,9 @@
 """Bring the receiver's tables from the version that they have to the version of this program.
 
-Version 1 are the two tables of `schema.sql`. The comment of the table `receiver_quarantine` has every later version.
-Each step is one statement that also writes this comment. MySQL runs such a statement completely or not at all (manual,
-"Atomic Data Definition Statement Support"), so after a crash at any moment, the comment is right and the next run goes
-on from there.
+Version 1 are the two tables of `schema.sql`. Each later step is one statement that also writes its version into the
+comment of its table, so a step that adds a table needs only CREATE. MySQL runs such a statement completely or not at
+all (manual, "Atomic Data Definition Statement Support"), so after a crash at any moment, the highest comment is right
+and the next run goes on from there.
 
 A named lock keeps two migrations of one database apart. It belongs to the connection, so a process that dies releases
 it.
@@ -22,7 +22,7 @@ from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
-from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES, receiver_quarantine
+from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -52,7 +52,7 @@ class MigrationRefused(Exception):
 
 
 class Step(NamedTuple):
-    """The change from the previous version to `version`. Its statement sets the comment of the quarantine.
+    """The change from the previous version to `version`. Its statement sets the comment of its table.
 
     `shapes` are the tables that it creates or changes, as they are afterwards.
     """
@@ -72,6 +72,7 @@ def _read(name: str) -> Statement:
 
 STEPS: Final[tuple[Step, ...]] = (
     Step(2, "create the table receiver_quarantine", _read("2-quarantine.sql"), QUARANTINE_SHAPE),
+    Step(3, "create the table receiver_state", _read("3-state.sql"), STATE_SHAPE),
 )
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
@@ -120,8 +121,7 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
         ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_S})
         if not locked:
             raise MigrationRefused("another migration of this database is still running; wait until it has ended")
-    row = await transaction.fetch_one(_COMMENT, {"table": receiver_quarantine.name})
-    version = _version(None if row is None else row[0], steps)
+    version = await _read_version(transaction, steps)
     wanted = shapes_of(version, steps)
     found = await read_tables(transaction, wanted)
     if not found.keys() & SHAPES.keys():
@@ -139,14 +139,19 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
     return version
 
 
-def _version(comment: str | None, steps: Sequence[Step]) -> int:
-    if comment is None:
-        return 1
-    found = _VERSION.fullmatch(comment)
-    if found is None:
-        example = f"Result Inbox, version {steps[-1].version}"
-        raise MigrationRefused(
-            f"the comment of {receiver_quarantine.name} does not say which version the tables have, such as"
-            f" {example!r}; set it back"
-        )
-    return int(found[1])
+async def _read_version(transaction: Transaction, steps: Sequence[Step]) -> int:
+    """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
+    version = 1
+    for step in steps:
+        for table in sorted(step.shapes.keys() - SHAPES.keys()):
+            row = await transaction.fetch_one(_COMMENT, {"table": table})
+            if row is None:
+                return min(version, step.version - 1)
+            found = _VERSION.fullmatch(row[0])
+            if found is None:
+                raise MigrationRefused(
+                    f"the comment of {table} does not say which version the tables have, such as"
+                    f" 'Result Inbox, version {step.version}'; set it back"
+                )
+            version = max(version, int(found[1]))
+    return version
