@@ -41,7 +41,8 @@ def make_event(
 ) -> Event:
     """Return a new result event, of a new task unless `task_id` is given. Raises ValueError if there cannot be one.
 
-    `result` is what a worker's handler returns. `members` are further members of the event, such as `error_code`.
+    `result` is what a worker's handler returns. `members` are further members of the event, such as `key`, `labels`,
+    `handler`, `retry_of` and `error_code`.
     """
     if state not in _TYPES:
         raise ValueError(f"state: must be one of {', '.join(_TYPES)}")

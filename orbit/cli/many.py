@@ -152,11 +152,12 @@ def _wanted(number: int, content: bytes | None, defaults: Mapping[str, strict.Va
 
 
 def _merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value]) -> dict[str, strict.Value]:
-    """Complete a line with the defaults, also inside `retry`."""
+    """Complete a line with the defaults, also inside `retry` and `labels`."""
     merged = {**defaults, **line}
-    usual, own = defaults.get("retry"), line.get("retry")
-    if isinstance(usual, dict) and isinstance(own, dict):
-        merged["retry"] = {**usual, **own}
+    for name in ("retry", "labels"):
+        usual, own = defaults.get(name), line.get(name)
+        if isinstance(usual, dict) and isinstance(own, dict):
+            merged[name] = {**usual, **own}
     return merged
 
 

@@ -46,6 +46,16 @@ def _utc(_: click.Context, __: click.Parameter, value: str | None) -> str | None
         raise click.BadParameter(error.reason) from None
 
 
+def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, strict.Value]:
+    labels: dict[str, strict.Value] = {}
+    for one in values:
+        name, equals, value = one.partition("=")
+        if not equals or name in labels or not one.isprintable():
+            raise click.BadParameter(f"{one!r} must be a printable NAME=VALUE, and each name can be given once")
+        labels[name] = value
+    return labels
+
+
 @click.command(epilog=_EXAMPLES + _FROM)
 @click.argument("handler", required=False)
 @click.option("--handler-version", default="v1", show_default=True, help="The version of the handler.")
@@ -99,6 +109,14 @@ def _utc(_: click.Context, __: click.Parameter, value: str | None) -> str | None
     show_default=True,
     help="Tasks with a higher number start first.",
 )
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    callback=_labels,
+    metavar="NAME=VALUE",
+    help="A label for the task and its events; at most 8.",
+)
 @click.option("--concurrency-key", default=None, help="Only one task with this key runs at a time in the queue.")
 @click.option(
     "--wait", "waiting", is_flag=True, help="Wait until the task is over. The exit code is 1 if it has not succeeded."
@@ -129,6 +147,7 @@ def submit(
     latest_start: str | None,
     priority: int,
     concurrency_key: str | None,
+    labels: dict[str, strict.Value],
     waiting: bool,
     show_result: bool,
     lines: IO[bytes] | None,
@@ -155,6 +174,8 @@ def submit(
     }
     optional = {"handler": handler, "latest_start_at": latest_start, "concurrency_key": concurrency_key}
     members |= {name: value for name, value in optional.items() if value is not None}
+    if labels:
+        members["labels"] = labels
     if lines is not None:
         if content is not None or key is not None or waiting:
             raise click.UsageError(

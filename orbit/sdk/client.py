@@ -137,6 +137,7 @@ class OrbitClient:
         payload: object,
         *,
         key: str | None = None,
+        labels: dict[str, str] | None = None,
         version: str = "v1",
         payload_version: str = "v1",
         max_attempts: int = 1,
@@ -154,6 +155,8 @@ class OrbitClient:
         Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so the
         platform retries it if its effect is unknown. `submit_task` has more options.
 
+        The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
+
         If the platform does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
         """
@@ -170,6 +173,7 @@ class OrbitClient:
                 retry=RetryPolicy(max_attempts=max_attempts, attempt_timeout_ms=round(attempt_timeout_s * 1000)),
                 priority=priority,
                 concurrency_key=UNSET if concurrency_key is None else concurrency_key,
+                labels=labels or UNSET,
             )
         except Unfit as error:
             raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
@@ -22,7 +22,15 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
 from orbit.protocol.json.members import read_flag
 from orbit.protocol.json.strict import Number, Value, as_int
-from orbit.protocol.json.values import COUNT_MAX, parse_any_time, parse_counter, parse_id, parse_name
+from orbit.protocol.json.values import (
+    COUNT_MAX,
+    parse_any_time,
+    parse_counter,
+    parse_id,
+    parse_key,
+    parse_labels,
+    parse_name,
+)
 from orbit.protocol.limits import Limits
 
 T = TypeVar("T")
@@ -77,6 +85,9 @@ class Event:
     `text` is the canonical text of the whole event, and `sha256` the hexadecimal digest of its UTF-8 bytes. `result` is
     the canonical text of this member. The members from `decision` to `node` describe how the task continues. `node` is
     the node that detected the change, if it did not come from a report. The repr does not contain `text` or `result`.
+
+    `key` is the producer's operation key, and `labels` are those of the submission. A manual retry keeps both, and has
+    the id of the task that it repeats in `retry_of`. These and `handler` are empty in the events of an older platform.
     """
 
     event_id: str
@@ -95,6 +106,10 @@ class Event:
     attempt_count: int | None = None
     max_attempts: int | None = None
     node: str | None = None
+    key: str | None = None
+    handler: str | None = None
+    retry_of: str | None = None
+    labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     effect_uncertain: bool
     text: str
     sha256: str
@@ -150,6 +165,10 @@ class Event:
             attempt_count=_count(data, "attempt_count", 0),
             max_attempts=_count(data, "max_attempts", 1),
             node=_code(data, "node"),
+            key=parse_key(data["key"], "event.key") if "key" in data else None,
+            handler=parse_name(data["handler"], "event.handler", max_length=128) if "handler" in data else None,
+            retry_of=parse_id(data["retry_of"], "event.retry_of") if "retry_of" in data else None,
+            labels=parse_labels(data["labels"], "event.labels") if "labels" in data else {},
             effect_uncertain=read_flag(data.get("effect_uncertain", False), "event.effect_uncertain"),
             text=text.decode(),
             sha256=hashlib.sha256(text).hexdigest(),

@@ -38,6 +38,8 @@ Time = Annotated[
 ]
 Version = Annotated[str, Meta(pattern="^[1-9][0-9]{0,19}" + END, max_length=20)]
 Code = Annotated[str, Meta(pattern="^[A-Z][A-Z0-9_]*" + END, min_length=1, max_length=64)]
+LabelValue = Annotated[str, Meta(max_length=128)]
+Labels = Annotated[dict[Name, LabelValue], Meta(max_length=8)]
 
 DAY_MS = 86_400_000
 EXECUTION_MS_MIN = 500
@@ -145,6 +147,7 @@ class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fie
     retry: RetryPolicy = RetryPolicy()
     priority: Annotated[int, Meta(ge=0, le=9)] = 0
     concurrency_key: ConcurrencyKey | UnsetType = UNSET
+    labels: Labels | UnsetType = UNSET
 
     def __repr__(self) -> str:
         return f"SubmitTask(queue_id={self.queue_id!r}, handler={self.handler!r}, payload=…)"
@@ -172,6 +175,8 @@ class TaskOutline(Struct, frozen=True, gc=False, kw_only=True, omit_defaults=Tru
     latest_start_at: Time | UnsetType = UNSET
     available_at: Time | UnsetType = UNSET
     concurrency_key: str | UnsetType = UNSET
+    key: str | UnsetType = UNSET
+    labels: dict[str, str] = {}
     retry_of: Id | UnsetType = UNSET
     error_code: str | UnsetType = UNSET
     cancel_requested_at: Time | UnsetType = UNSET
@@ -213,6 +218,8 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     deadline_at: Time
     priority: int = 0
     effect_uncertain: bool = False
+    key: str | UnsetType = UNSET
+    labels: dict[str, str] = {}
     retry_of: Id | UnsetType = UNSET
     error_code: str | UnsetType = UNSET
     cancel_requested_at: Time | UnsetType = UNSET

@@ -86,6 +86,13 @@ def parse_key(value: object, path: str) -> str:
     return value
 
 
+def parse_labels(value: object, path: str) -> dict[str, str]:
+    """Parse the labels of an accepted task. Their limits are not checked, because a newer platform may have others."""
+    if not isinstance(value, dict) or not all(isinstance(one, str) for one in value.values()):
+        raise InvalidValue(path, "must be an object of strings")
+    return dict(value)
+
+
 def parse_time(value: object, path: str) -> datetime:
     """Parse a UTC time (RFC 3339) with `Z` and at most six fraction digits. The date must exist."""
     try:

@@ -15,6 +15,7 @@ from orbit.protocol.json.values import (
     parse_counter,
     parse_id,
     parse_key,
+    parse_labels,
     parse_name,
     parse_time,
 )
@@ -35,7 +36,15 @@ _TASK_REQUIRED: Final = frozenset(
         "deadline_at",
     }
 )
-_TASK_OPTIONAL: Final = MEMBERS | {"priority", "effect_uncertain", "concurrency_key", "concurrency_token", "retry_of"}
+_TASK_OPTIONAL: Final = MEMBERS | {
+    "priority",
+    "effect_uncertain",
+    "concurrency_key",
+    "concurrency_token",
+    "retry_of",
+    "key",
+    "labels",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +69,8 @@ class AssignedTask:
     concurrency_key: str | None = None
     concurrency_token: int | None = None
     retry_of: str | None = None
+    key: str | None = None
+    labels: dict[str, str] = field(default_factory=dict, hash=False)
     trace: TraceContext | None = None
 
     @classmethod
@@ -86,6 +97,8 @@ class AssignedTask:
             concurrency_key=parse_key(key, f"{path}.concurrency_key") if keyed else None,
             concurrency_token=parse_counter(token, f"{path}.concurrency_token") if keyed else None,
             retry_of=parse_id(origin, f"{path}.retry_of") if "retry_of" in members else None,
+            key=parse_key(members["key"], f"{path}.key") if "key" in members else None,
+            labels=parse_labels(members["labels"], f"{path}.labels") if "labels" in members else {},
             trace=TraceContext.of_members(members, path),
         )
         if task.retry_of == task.task_id:
@@ -115,6 +128,10 @@ class AssignedTask:
             body["concurrency_token"] = str(self.concurrency_token)
         if self.retry_of is not None:
             body["retry_of"] = self.retry_of
+        if self.key is not None:
+            body["key"] = self.key
+        if self.labels:
+            body["labels"] = self.labels
         if self.trace is not None:
             body |= self.trace.to_members()
         return body

@@ -119,6 +119,7 @@ class TaskContext:
       reached, the lease can be lost earlier; `cancelled` tells the handler.
     - `attempt_number`: counts from 1.
     - `task_id`: the same for all attempts. Use it to recognise work that was already done.
+    - `key`, `labels`: the producer's operation key and labels, also after a manual retry. An older platform sends none.
     - `effect_uncertain`: an earlier attempt may have had an effect that nobody has checked.
     - `concurrency_token`: grows each time the `concurrency_key` is given to an attempt. Pass it to the other system, so
       that it can refuse an older attempt.
@@ -133,6 +134,8 @@ class TaskContext:
     concurrency_key: str | None = None
     concurrency_token: int | None = None
     retry_of: str | None = None
+    key: str | None = None
+    labels: dict[str, str] = field(default_factory=dict, hash=False)
     cancelled: Cancelled = field(default_factory=Cancelled, repr=False, compare=False)
     clock: Callable[[], float] = field(default=time.monotonic, repr=False, compare=False)
 

@@ -187,6 +187,8 @@ class Pipeline:
             concurrency_key=task.concurrency_key,
             concurrency_token=task.concurrency_token,
             retry_of=task.retry_of,
+            key=task.key,
+            labels=task.labels,
         )
 
     async def _renew(self, execution: Execution) -> None:

@@ -26,11 +26,15 @@ def freeze(
     effect_uncertain: bool,
     attempt_count: int,
     max_attempts: int,
+    handler: str | None = None,
+    key: str | None = None,
+    retry_of: str | None = None,
+    labels: str | None = None,
 ) -> str:
     """Return the event for one change as canonical JSON text, without members that do not apply.
 
     `effect_uncertain` and `attempt_count` are the values after the change. The event has the counts and the decision
-    only if the change belongs to an attempt or decides about another one.
+    only if the change belongs to an attempt or decides about another one. `labels` is canonical JSON text.
     """
     event: dict[str, strict.Value] = {
         "event_id": event_id,
@@ -41,6 +45,11 @@ def freeze(
         "state": change.state.value,
         "occurred_at": format_time(occurred_at),
     }
+    for name, value in (("handler", handler), ("key", key), ("retry_of", retry_of)):
+        if value is not None:
+            event[name] = value
+    if labels is not None:
+        event["labels"] = msgspec.Raw(labels.encode())
     if change.result is not None:
         event["result"] = msgspec.Raw(change.result.encode())
     if change.error_code is not None:

@@ -76,6 +76,8 @@ def digest(request: SubmitTask, payload: strict.Value) -> str:
     start = latest_start(request)
     if start is not None:
         content["latest_start_at"] = format_time(start)
+    if not request.labels:
+        content.pop("labels", None)
     content["payload"] = payload
     return hashlib.sha256(strict.canonical(content)).hexdigest()
 

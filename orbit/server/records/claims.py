@@ -128,7 +128,6 @@ One more row, without a time, has the number of tasks in the page, its last key,
 
 _CLAIMED: Final = (
     *NEEDED,
-    _T.handler,
     _T.handler_version,
     _T.payload_version,
     _T.payload,
@@ -137,7 +136,6 @@ _CLAIMED: Final = (
     _T.deadline_at,
     _T.latest_start_at,
     _T.concurrency_key,
-    _T.retry_of,
     NOW.label("now"),
 )
 COLUMNS: Final = tuple(column.key for column in _CLAIMED)

@@ -26,9 +26,11 @@ from orbit.mysql.rows import Batch, InsertRows, UpdateRows
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import OVER, DeliveryState, EventType, SubmitTask
+from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.server.decide import event, submission
 from orbit.server.decide import task as decide
+from orbit.server.records.keys import missing_columns
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks
 from orbit.server.wake import queue_key, subscription_key, task_key
 
@@ -87,6 +89,8 @@ _CHANGED: Final = (
     "cancel_requested_at",
     "updated_at",
     "completed_at",
+    "operation_key",
+    "labels",
 )
 _UPDATE_TASKS: Final = UpdateRows(tasks, "task_id", _CHANGED, guard="version")
 _STORE_INTENT: Final = compile_statement(
@@ -105,6 +109,10 @@ NEEDED: Final = (
     tasks.c.cancel_requested_at,
     tasks.c.updated_at,
     tasks.c.trace_context,
+    tasks.c.handler,
+    tasks.c.retry_of,
+    tasks.c.operation_key,
+    tasks.c.labels,
 )
 """The columns of a task's row that `Ledger.write` needs."""
 _DELIVERY_COLUMNS: Final = (
@@ -146,6 +154,7 @@ class NewTask:
     request: SubmitTask
     trace: TraceContext | None = None
     retry_of: str | None = None
+    key: str | None = None
     event_id: str = field(default_factory=new_id)
 
 
@@ -277,6 +286,8 @@ class Ledger:
             "priority": request.priority,
             "concurrency_key": None if request.concurrency_key is UNSET else request.concurrency_key,
             "retry_of": task.retry_of,
+            "operation_key": task.key,
+            "labels": strict.canonical(dict(request.labels)).decode() if request.labels else None,
             "trace_context": None if task.trace is None else task.trace.text,
             "state": change.state.value,
             "version": 1,
@@ -322,6 +333,7 @@ class Ledger:
         if task["task_id"] in self._created:
             self._created[task["task_id"]].update(changed)
         else:
+            changed |= await missing_columns(self._tx, task)
             self.batch.add(_UPDATE_TASKS, {"task_id": task["task_id"], "was": task["version"], **changed})
         row = task | changed
         row["effect_uncertain"] = bool(row["effect_uncertain"])
@@ -351,6 +363,10 @@ class Ledger:
             effect_uncertain=task["effect_uncertain"],
             attempt_count=task["attempt_count"],
             max_attempts=task["retry_max_attempts"],
+            handler=task["handler"],
+            key=task["operation_key"],
+            retry_of=task["retry_of"],
+            labels=task["labels"],
         )
         self.batch.add(
             _INSERT_EVENTS,

@@ -129,6 +129,8 @@ tasks: Final = Table(
     Column("concurrency_key", String(128), nullable=True),
     _id("retry_of", nullable=True),
     _trace("trace_context"),
+    Column("operation_key", String(128), nullable=True),  # NULL from an older node; see `keys`
+    Column("labels", MEDIUMTEXT, nullable=True),  # canonical JSON
     # The current state. Only the ledger writes these columns.
     Column("state", String(16, collation="ascii_bin"), nullable=False),
     Column("version", BIGINT(unsigned=True), nullable=False),
@@ -151,6 +153,7 @@ tasks: Final = Table(
     ),
     # For lists of tasks by state, the longest in the state first.
     Index("ix_tasks_listed", "queue_id", "application_id", "state", "updated_at"),
+    Index("ix_tasks_key", "operation_key"),
     Index("ix_tasks_overdue", "state", "start_before"),
     # For tasks with the same capability, key and priority, the oldest is always assigned first.
     Index(
@@ -177,6 +180,7 @@ operations: Final = Table(
     _digest("content_sha256"),
     _id("resource_id"),
     _time("created_at"),
+    Index("ix_operations_resource", "resource_id"),
     **_TABLE,
 )
 events: Final = Table(

@@ -14,6 +14,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
 from orbit.protocol.http.tasks import RecoverySafety, TaskPage, TaskState, TaskSummary
 from orbit.protocol.json.values import format_time
+from orbit.server.records.keys import labels_of
 from orbit.server.records.tables import audit, events, tasks
 from orbit.server.services.tasks import read as task_service
 
@@ -43,6 +44,8 @@ _SUMMARY: Final = (
     _T.priority,
     _T.effect_uncertain,
     _T.retry_of,
+    _T.operation_key,
+    _T.labels,
     _T.error_code,
     _T.cancel_requested_at,
     _T.completed_at,
@@ -185,6 +188,8 @@ def _summary(row: dict[str, Any]) -> TaskSummary:
         deadline_at=format_time(row["deadline_at"]),
         priority=row["priority"],
         effect_uncertain=bool(row["effect_uncertain"]),
+        key=row["operation_key"] or UNSET,
+        labels=labels_of(row),
         retry_of=UNSET if row["retry_of"] is None else row["retry_of"],
         error_code=UNSET if row["error_code"] is None else row["error_code"],
         cancel_requested_at=_time(row["cancel_requested_at"]),

@@ -13,6 +13,7 @@ from orbit.mysql.statement import compile_statement, same
 from orbit.protocol.errors import ApiError
 from orbit.protocol.http.tasks import OVER, RecoverySafety, Task, TaskOutline, TaskRetryPolicy, TaskState
 from orbit.protocol.json.values import format_time
+from orbit.server.records.keys import labels_of
 from orbit.server.records.tables import tasks
 from orbit.server.services.access import Caller, not_found, reach
 from orbit.server.wake import task_key
@@ -177,6 +178,8 @@ def _outline(row: TaskRow) -> dict[str, Any]:
         "latest_start_at": _time(row["latest_start_at"]),
         "available_at": format_time(row["available_at"]) if state is TaskState.WAITING else UNSET,
         "concurrency_key": UNSET if row["concurrency_key"] is None else row["concurrency_key"],
+        "key": row["operation_key"] or UNSET,
+        "labels": labels_of(row),
         "retry_of": UNSET if row["retry_of"] is None else row["retry_of"],
         "error_code": UNSET if row["error_code"] is None else row["error_code"],
         "cancel_requested_at": _time(row["cancel_requested_at"]),

@@ -26,6 +26,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide import recovery as decide
 from orbit.server.offload import offload
+from orbit.server.records.keys import labels_of, missing_columns
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services import audit
 from orbit.server.services.operations import Operation, once
@@ -86,8 +87,8 @@ async def retry(
 ) -> TaskAccepted:
     """Run a task again, as a new task whose `retry_of` is the old one. The old task does not change.
 
-    The new task has all its attempts and its full time, and the trace context of this request. The errors are those of
-    `resolve`.
+    The new task has all its attempts and its full time, and the trace context of this request. It keeps the old one's
+    key and labels. The errors are those of `resolve`.
     """
     made = new_id()
     content_sha256 = _digest({"task_id": task_id})
@@ -98,6 +99,7 @@ async def retry(
         ledger = await Ledger.open(tx, caller.queue_id)
         row = read.owned(caller, await ledger.lock_task(task_id))
         decide.retry(TaskState(row["state"]))
+        row |= await missing_columns(tx, row)
         await ledger.create(
             NewTask(
                 task_id=made,
@@ -106,6 +108,7 @@ async def retry(
                 request=_request_of(row, ledger.now),
                 trace=trace,
                 retry_of=task_id,
+                key=row["operation_key"],
             )
         )
         await audit.note(tx, caller, "task.retry", task_id, {"new_task_id": made, "was": row["state"]})
@@ -157,4 +160,5 @@ def _request_of(row: TaskRow, now: datetime) -> SubmitTask:
         retry=replace(policy, attempt_timeout_ms=max(EXECUTION_MS_MIN, policy.attempt_timeout_ms)),
         priority=row["priority"],
         concurrency_key=UNSET if row["concurrency_key"] is None else row["concurrency_key"],
+        labels=labels_of(row) or UNSET,
     )

@@ -129,6 +129,7 @@ class _New:
             application_id=caller.application_id,
             request=asked.request,
             trace=asked.trace,
+            key=operation_key,
         )
         operation = Operation(
             caller=caller,

@@ -18,6 +18,7 @@ from orbit.server.decide import authority, dispatch
 from orbit.server.decide import task as decide
 from orbit.server.records import claims as sql
 from orbit.server.records.attempts import INSERT_ATTEMPTS
+from orbit.server.records.keys import labels_of
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Answer, Asked, Transaction
@@ -151,6 +152,8 @@ def assignment_of(session: Session, task: dict[str, Any]) -> Assignment:
             concurrency_key=task["concurrency_key"],
             concurrency_token=task["concurrency_token"],
             retry_of=task["retry_of"],
+            key=task["operation_key"],
+            labels=labels_of(task),
             trace=TraceContext.of_text(task["trace_context"]),
         ),
         attempt=attempt,
