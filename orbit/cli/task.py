@@ -11,6 +11,7 @@ from msgspec import UNSET
 from orbit.cli.documents import given as given_document
 from orbit.cli.pages import every, print_list
 from orbit.cli.run import (
+    Failed,
     after_option,
     key_option,
     limit_option,
@@ -27,6 +28,7 @@ from orbit.sdk import (
     OrbitClient,
     Resolution,
     ResolveTask,
+    Task,
     TaskState,
 )
 from orbit.terminal.examples import examples
@@ -50,36 +52,57 @@ task.add_command(watch)
 
 
 @task.command()
-@_task_id
+@click.argument("task_id", required=False)
+@click.option("--key", default=None, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
 @json_option
 @show_result_option
 @click.option("--show-payload", is_flag=True, help="Print the payload too.")
-def show(task_id: str, *, as_json: bool, show_result: bool, show_payload: bool) -> None:
+def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bool, show_payload: bool) -> None:
     """Show the current state of a task."""
     documents = {name for name, wanted in (("result", show_result), ("payload", show_payload)) if wanted}
-    print_answer(Printer(as_json, TASK_FIRST, documents), lambda client: client.get_task(task_id))
+    if (task_id is None) == (key is None):
+        raise click.UsageError("give either TASK_ID or --key")
+
+    async def read(client: OrbitClient) -> Task:
+        found = task_id
+        if key is not None:
+            async for page in every(lambda place: client.find_tasks(key, after=place)):
+                found = page.tasks[-1].task_id if page.tasks else found
+        if found is None:
+            raise Failed(f"there is no task with the key {key}")
+        return await client.get_task(found)
+
+    print_answer(Printer(as_json, TASK_FIRST, documents), read)
 
 
 @task.command("list", epilog=examples("orbit task list", "orbit task list --state running --json"))
 @click.option(
     "--state",
     type=click.Choice([state.value for state in TaskState], case_sensitive=False),
-    default=TaskState.NEEDS_REVIEW.value,
-    show_default=True,
-    help="The state of the tasks.",
+    default=None,
+    help="The state of the tasks. Without --key, the default is NEEDS_REVIEW.",
 )
+@click.option("--key", default=None, help="Only the task with this operation key and its retries, oldest first.")
 @limit_option
 @after_option
 @json_option
-def list_tasks(state: str, limit: int, after: str | None, *, as_json: bool) -> None:
+def list_tasks(state: str | None, limit: int, after: str | None, *, key: str | None, as_json: bool) -> None:
     """List the tasks in one state, the longest in it first."""
+    only = None if state is None else TaskState(state.upper())
+    listed = only or TaskState.NEEDS_REVIEW
     print_list(
         Printer(as_json, TASK_FIRST),
-        lambda client, place, count: client.list_tasks(TaskState(state.upper()), after=place, limit=count),
+        lambda client, place, count: (
+            client.list_tasks(listed, after=place, limit=count)
+            if key is None
+            else client.find_tasks(key, state=only, after=place, limit=count)
+        ),
         lambda page: page.tasks,
         after=after,
         limit=limit,
-        nothing=f"there are no tasks in the state {state}",
+        nothing=f"there are no tasks in the state {listed.value}"
+        if key is None
+        else f"there are no such tasks with the key {key}",
     )
 
 

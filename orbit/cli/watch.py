@@ -18,7 +18,7 @@ from orbit.terminal.printer import Printer, json_option
 
 TASK_FIRST: Final = (
     *("task_id", "state", "version", "error_code", "effect_uncertain", "cancel_requested_at", "attempt_count"),
-    *("max_attempts", "handler", "handler_version", "updated_at"),
+    *("max_attempts", "handler", "key", "handler_version", "updated_at"),
 )
 """The most important members of a task."""
 EVENT_FIRST: Final = ("task_version", "event_type", "state", "error_code", "occurred_at", "attempt_id", "decision")

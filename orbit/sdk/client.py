@@ -13,6 +13,7 @@ from orbit import tracing
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.tasks import (
+    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,
@@ -41,7 +42,7 @@ from orbit.sdk.http.access import Access
 from orbit.sdk.http.credentials import Credentials
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.http.tasks import SubmitResult, TaskCalls
-from orbit.sdk.http.transport import HTTP, Transport
+from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.usercode.results import Unfit, payload_of
@@ -212,6 +213,13 @@ class OrbitClient:
         """
         return await self._http.call("GET", "/v1/tasks", TaskPage, query={"state": state.value} | _page(after, limit))
 
+    async def find_tasks(
+        self, key: str, *, state: TaskState | None = None, after: str | None = None, limit: int | None = None
+    ) -> TaskPage:
+        """Return one page of the task with this operation key and its manual retries, oldest first. Safe to repeat."""
+        query = {"key": check_operation_key(key)} | ({} if state is None else {"state": state.value})
+        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query | _page(after, limit))
+
     async def get_task(self, task_id: str) -> Task:
         """Return the current state of a task. Safe to repeat."""
         return await self._tasks.get(_id(task_id, "task_id"))
@@ -274,6 +282,14 @@ class OrbitClient:
     async def get_subscription(self, subscription_id: str) -> Subscription:
         """Return the current state of a subscription. Safe to repeat."""
         return await self._http.call("GET", _subscription(subscription_id), Subscription)
+
+    async def bind_subscription(self, subscription_id: str, request: BindSubscription) -> Subscription:
+        """Bind a subscription to a receiver, unless it has another. Return the binding that holds. Safe to repeat."""
+        return await self._http.call("POST", f"{_subscription(subscription_id)}/bind", Subscription, body=request)
+
+    async def rebind_subscription(self, subscription_id: str, request: BindSubscription) -> Subscription:
+        """Bind a subscription to a receiver, also if it has another. Safe to repeat."""
+        return await self._http.call("POST", f"{_subscription(subscription_id)}/rebind", Subscription, body=request)
 
     async def pause_subscription(self, subscription_id: str) -> Subscription:
         """Send no more deliveries of a subscription to any consumer. New events are kept for later. Safe to repeat."""

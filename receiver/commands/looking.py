@@ -19,7 +19,17 @@ if TYPE_CHECKING:
     from receiver.inbox.look import StoredEvent
     from receiver.settings import Settings
 
-EVENT_FIRST: Final = ("accepted_at", "outcome", "event_type", "task_id", "task_version", "event_id", "error_code")
+EVENT_FIRST: Final = (
+    "accepted_at",
+    "outcome",
+    "event_type",
+    "task_id",
+    "task_version",
+    "event_id",
+    "error_code",
+    "key",
+    "handler",
+)
 
 
 ID_IN_TEXT: Final = "event_id_in_text"

@@ -8,12 +8,14 @@ import click
 import msgspec
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import format_time, parse_id
+from orbit.protocol.json.values import format_time, parse_id, parse_key
 from orbit.runtime.logs import configure_logging
+from orbit.sdk import OrbitClient
 from orbit.terminal.lines import shown, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.looking import EVENT_FIRST, ID_IN_TEXT, looking, members_of
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
+from receiver.find import by_key, last_told, told_by
 from receiver.inbox.body import Body, body_of
 from receiver.settings import load
 
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 
     from orbit.terminal.lines import Members
     from receiver.inbox.look import Look
+    from receiver.settings import Settings
 
 _SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
 
@@ -39,24 +42,41 @@ class IdArgument(click.ParamType[str]):
             self.fail(error.reason, param, ctx)
 
 
+def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
+    try:
+        return None if value is None else parse_key(value, "key")
+    except InvalidValue as error:
+        raise click.BadParameter(error.reason) from None
+
+
 @click.group()
 def show() -> None:
     """Show what is stored about a task or an event."""
 
 
 @show.command("task")
-@click.argument("task_id", type=IdArgument())
+@click.argument("task_id", type=IdArgument(), required=False)
+@click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
 @_SHOW_RESULT
 @json_option
-def show_task(task_id: str, *, show_result: bool, as_json: bool) -> None:
+def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_json: bool) -> None:
     """Show the view of a task: its newest known state."""
+    if (task_id is None) == (key is None):
+        raise click.UsageError("give either TASK_ID or --key")
 
-    async def work(look: Look) -> Members | None:
-        view = await look.view(task_id)
+    async def work(look: Look, settings: Settings) -> Members | None:
+        wanted = task_id or ""
+        if key is not None:
+            async with OrbitClient(settings.url, settings.credentials) as client:
+                events = [told_by(one) for one in await by_key(look, client, key)]
+            # A task that was retried can be resolved later, so the last event need not be that of the last retry.
+            retried = {one.retry_of for one in events}
+            wanted = next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
+        view = await look.view(wanted)
         if view is None:
             return None
         found = {
-            "task_id": task_id,
+            "task_id": wanted,
             "state": view.state,
             "task_version": str(view.task_version),
             "last_event_id": view.last_event_id,
@@ -65,9 +85,15 @@ def show_task(task_id: str, *, show_result: bool, as_json: bool) -> None:
             "updated_at": format_time(view.updated_at),
         }
         result = {} if view.result is None else {"result": msgspec.Raw(view.result.encode())}
-        return {name: word(value) for name, value in found.items()} | result
+        told = await last_told(look, view)
+        about = {
+            name: msgspec.Raw(msgspec.json.encode(value))
+            for name in ("error_code", "key", "handler", "retry_of", "labels")
+            if (value := getattr(told, name))
+        }
+        return {name: word(value) for name, value in found.items()} | about | result
 
-    _print(work, f"task {task_id}", (), as_json=as_json, show_result=show_result)
+    _print(work, f"task {task_id}" if key is None else f"key {key}", (), as_json=as_json, show_result=show_result)
 
 
 @show.command("event")
@@ -82,7 +108,7 @@ def show_event(event_id: str, *, show_result: bool, as_json: bool) -> None:
     `result_sha256` is then its digest.
     """
 
-    async def work(look: Look) -> Members | None:
+    async def work(look: Look, _: Settings) -> Members | None:
         stored = await look.event(event_id)
         if stored is None:
             return None
@@ -98,7 +124,7 @@ def show_event(event_id: str, *, show_result: bool, as_json: bool) -> None:
 
 
 def _print(
-    read: Callable[[Look], Awaitable[Members | None]],
+    read: Callable[[Look, Settings], Awaitable[Members | None]],
     what: str,
     first: Collection[str],
     *,
@@ -110,7 +136,7 @@ def _print(
 
     async def work() -> Members | None:
         async with looking(settings) as look:
-            return await read(look)
+            return await read(look, settings)
 
     found = run(work())
     if found is None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
 from sqlalchemy import bindparam, case, func, literal_column, or_, select
 
 from orbit.mysql.errors import DatabaseError
@@ -28,6 +29,22 @@ CALL_S: Final = 5.0
 INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 FEW: Final = 10_000
 """So many rows can be searched at any time without an index."""
+
+# Members are sorted, so an event's key comes before its labels and its result. Unlike MySQL's JSON functions, this
+# reads only the beginning of a large event, and cannot fail an INSERT.
+_KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""
+KEY_INDEX: Final = f"CREATE INDEX by_key ON receiver_inbox (({_KEY_HASH.format('event')}))"
+KEYED: Final = Statement(
+    "SELECT /*+ MAX_EXECUTION_TIME(2000) INDEX(receiver_inbox by_key) */ event_id FROM receiver_inbox"  # noqa: S608
+    f" WHERE consumer_name = %s AND queue_id = %s AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('%s')}"
+    " ORDER BY accepted_at DESC LIMIT 200",
+    ("consumer_name", "queue_id", "member", "member"),
+)
+"""Find the newest events that may have a key."""
+_HAS_KEY_INDEX: Final = Statement(
+    "SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox'"
+    " AND INDEX_NAME = 'by_key' AND IS_VISIBLE = 'YES'"
+)
 
 _BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
 _TOOK_TOO_LONG: Final = 3024
@@ -170,6 +187,14 @@ class Look:
         """Return the view of a task, or None if there is none."""
         found = await self._fetch(_VIEW, task_id=task_id)
         return View(*found[0]) if found else None
+
+    async def keyed(self, key: str) -> list[StoredEvent]:
+        """Return the events with a key, and perhaps a few others. Raises TooLarge instead of reading many rows."""
+        indexed = await self._lane.read(lambda tx: tx.fetch(_HAS_KEY_INDEX), budget_s=self._budget_s)
+        if not indexed and (await self.sizes())["receiver_inbox"].rows > FEW:
+            raise TooLarge
+        found = await self._search(KEYED, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        return await self.events([event_id for (event_id,) in found])
 
     async def newest(self, count: int) -> list[str]:
         """Return the ids of the events that were stored last, newest first. Raises TooLarge."""

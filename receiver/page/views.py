@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import time
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import msgspec
-
 from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
+from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.page.words import moment
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_id, parse_time
+from receiver.find import Told, by_key, last_told, told_by
 from receiver.inbox.body import body_of
 from receiver.inbox.look import INDEX, TooLarge
 from receiver.inbox.outcome import Outcome
@@ -36,17 +37,6 @@ if TYPE_CHECKING:
     from receiver.tally import Periods, Tally
 
 PAGE: Final = 50
-
-
-class Told(msgspec.Struct):
-    """What a list shows of an event. The text may be damaged, so everything can be missing."""
-
-    event_id: str = ""
-    state: str = "unreadable"
-    task_id: str = ""
-    task_version: str = ""
-    error_code: str = ""
-    occurred_at: str = ""
 
 
 class Row(NamedTuple):
@@ -75,7 +65,7 @@ async def page(
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
     facts = Facts(settings, client, monitor)
     try:
-        async with Pages(facts).site(access).served() as bound:
+        async with Pages(facts, client).site(access).served() as bound:
             yield bound
     finally:
         await facts.close()
@@ -84,7 +74,8 @@ async def page(
 class Pages:
     """Fills the templates."""
 
-    def __init__(self, facts: Facts) -> None:
+    def __init__(self, facts: Facts, client: OrbitClient) -> None:
+        self._client = client
         self._facts = facts
 
     def site(self, access: Access) -> Site:
@@ -152,13 +143,19 @@ class Pages:
         return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
 
     async def find(self, request: Request) -> Content:
-        """Show the task and the event with an id. With `text`, also the result and the stored text."""
+        """Show the task and the event with an id or a key. With `text`, also the result and the stored text."""
         look = self._facts.look
         try:
-            wanted = parse_id(request.query.get("id", "").strip().lower(), "An id")
+            key, as_id = parse_search(request.query.get("id", ""))
+            wanted = as_id or key
             async with asyncio.timeout(FIND_S):
                 view, event = await look.view(wanted), await look.event(wanted)
                 refused = _refused(self._facts.monitor.tally, await self._facts.refused())
+                about = None if view is None else await last_told(look, view)
+                if view is None and event is None and (keyed := await self._keyed(key, maybe_id=as_id is not None)):
+                    return self._content("keyed.html", key=key, events=keyed)
+        except TooLarge as error:
+            return self._content("wrong.html", reason=str(error))
         except InvalidValue as error:
             return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
         except (DatabaseError, TimeoutError) as error:
@@ -169,11 +166,21 @@ class Pages:
             status,
             id=wanted,
             view=view,
+            about=about,
+            arguments=as_id or f"--key {shlex.quote(key)}",
             event=None if event is None else _row(event),
             body=None if event is None else body_of(event.event, event.sha256),
             text="text" in request.query,
             refused=[one for one in refused if wanted in (one.event_id, one.task_id, one.delivery_id)],
         )
+
+    async def _keyed(self, key: str, *, maybe_id: bool) -> list[Row]:
+        try:
+            return [_row(one) for one in reversed(await by_key(self._facts.look, self._client, key))]
+        except TooLarge:
+            if maybe_id:  # the quarantine may know it
+                return []
+            raise
 
     def _content(self, template: str, status: HTTPStatus = HTTPStatus.OK, **values: Any) -> Content:
         return Content(template, {"name": self._facts.settings.consumer_name, "position": position, **values}, status)
@@ -185,10 +192,7 @@ def position(event: StoredEvent) -> str:
 
 
 def _row(stored: StoredEvent) -> Row:
-    try:
-        return Row(stored, msgspec.json.decode(stored.event, type=Told))
-    except msgspec.MsgspecError:
-        return Row(stored, Told())
+    return Row(stored, told_by(stored))
 
 
 def _refused(tally: Tally, quarantined: Sequence[Entry] | None) -> list[RefusedRow]:

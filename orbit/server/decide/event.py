@@ -45,9 +45,8 @@ def freeze(
         "state": change.state.value,
         "occurred_at": format_time(occurred_at),
     }
-    for name, value in (("handler", handler), ("key", key), ("retry_of", retry_of)):
-        if value is not None:
-            event[name] = value
+    about = {"handler": handler, "key": key, "retry_of": retry_of}
+    event |= {name: value for name, value in about.items() if value is not None}
     if labels is not None:
         event["labels"] = msgspec.Raw(labels.encode())
     if change.result is not None:

@@ -35,6 +35,21 @@ FIND: Final = Statement(
 )
 """Find what an id is: `task`, `queue` or `subscription`, and the id to show. An event, for example, has a task."""
 
+KEYED: Final = Statement(
+    f"""
+    SELECT {_LIMITED} STRAIGHT_JOIN t.task_id, t.handler, t.state, t.created_at, t.error_code, a.name
+    FROM (
+        SELECT task_id FROM tasks WHERE operation_key = %s
+        UNION SELECT o.resource_id FROM namespaces AS n JOIN applications AS a STRAIGHT_JOIN operations AS o
+        WHERE o.namespace_id = n.namespace_id AND o.application_id = a.application_id AND o.kind = 'tasks.submit'
+            AND o.operation_key = %s
+    ) AS found JOIN tasks AS t FORCE INDEX (PRIMARY) USING (task_id) JOIN applications AS a USING (application_id)
+    ORDER BY t.created_at DESC LIMIT %s
+    """,  # noqa: S608 - made of constants
+    ("key", "key", "count"),
+)
+"""The tasks with an operation key, newest first. The receipts find those of older nodes."""
+
 TASKS: Final = Statement(
     f"""
     SELECT {_LIMITED} found.task_id, found.handler, found.state, found.updated_at, found.attempt_count,
@@ -66,7 +81,7 @@ TASK: Final = Statement(
     SELECT t.queue_id, {_QUEUE}, a.name, t.handler, t.handler_version, t.state, t.version, t.attempt_count,
         t.retry_max_attempts, t.recovery_safety, t.effect_uncertain, t.error_code, t.created_at, t.updated_at,
         t.available_at, t.deadline_at, t.cancel_requested_at, t.retry_of, OCTET_LENGTH(t.payload),
-        OCTET_LENGTH(t.result), UTC_TIMESTAMP(6)
+        OCTET_LENGTH(t.result), UTC_TIMESTAMP(6), t.operation_key, t.labels
     FROM tasks AS t JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
         JOIN applications AS a ON a.application_id = t.application_id
     WHERE t.task_id = %s

@@ -8,8 +8,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from sqlalchemy import literal_column, select, union
 
-from orbit.mysql.statement import Statement
+from orbit.mysql.statement import Statement, same
+from orbit.server.records.tables import operations, tasks
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -31,6 +33,15 @@ ORIGIN: Final = Statement(
     ("task_id",),
 )
 """Follow manual retries back to the first task that has a key, in its row or in its receipt. Locks nothing."""
+
+WITH_KEY: Final = union(
+    select(tasks.c.task_id).where(same(tasks, "operation_key")),
+    select(operations.c.resource_id).where(
+        same(operations, "namespace_id", "application_id", "operation_key"),
+        operations.c.kind == literal_column("'tasks.submit'"),
+    ),
+).subquery("keyed")
+"""The ids of the tasks with a key. The query that joins them must check whose they are."""
 
 
 async def missing_columns(tx: Transaction, task: dict[str, Any]) -> dict[str, Any]:

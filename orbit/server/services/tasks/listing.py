@@ -1,4 +1,4 @@
-"""List a queue's tasks by state, and the events and manual changes of a task."""
+"""List a queue's tasks by state or key, and the events and manual changes of a task."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import UNSET, Raw
 from sqlalchemy import bindparam, or_, select
 
-from orbit.mysql.statement import compile_statement
+from orbit.mysql.statement import compile_statement, same
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
 from orbit.protocol.http.tasks import RecoverySafety, TaskPage, TaskState, TaskSummary
 from orbit.protocol.json.values import format_time
-from orbit.server.records.keys import labels_of
+from orbit.server.records.keys import WITH_KEY, labels_of
 from orbit.server.records.tables import audit, events, tasks
 from orbit.server.services.tasks import read as task_service
 
@@ -64,6 +64,21 @@ LIST: Final = compile_statement(
     .limit(bindparam("page"))
 )
 """Read one page of the tasks of a queue and an application in one state."""
+BY_KEY: Final = compile_statement(
+    select(*_SUMMARY)
+    .select_from(WITH_KEY.join(tasks, _T.task_id == WITH_KEY.c.task_id))
+    .prefix_with("STRAIGHT_JOIN")
+    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(
+        same(tasks, "queue_id", "application_id"),
+        _T.state.in_(bindparam("states", expanding=True)),
+        _T.created_at >= bindparam("at"),
+        or_(_T.created_at > bindparam("at"), _T.task_id > bindparam("task_id")),
+    )
+    .order_by(_T.created_at, _T.task_id)
+    .limit(bindparam("page"))
+)
+"""Read one page of the tasks of a queue and an application with one key."""
 _OWNER: Final = compile_statement(
     select(_T.namespace_id, _T.application_id, _T.queue_id).where(_T.task_id == bindparam("task_id"))
 )
@@ -100,21 +115,37 @@ def _cursor(at: datetime, task_id: str) -> str:
 
 
 async def list_tasks(
-    platform: Platform, caller: Caller, state: TaskState, after: tuple[datetime, str] | None, limit: int
+    platform: Platform,
+    caller: Caller,
+    state: TaskState | None,
+    after: tuple[datetime, str] | None,
+    limit: int,
+    *,
+    key: str | None = None,
 ) -> TaskPage:
     """List the application's tasks in one state on the caller's queue, first the longest in this state.
 
+    With `key`, list the tasks with this key, oldest first, in any state unless one is given.
     A position stays valid if its task changes its state. So a client can process a list page by page. Safe to cancel.
     """
     at, task_id = (_EPOCH, "") if after is None else after
+    wanted: dict[str, object]
+    if key is not None:
+        statement, order = BY_KEY, "created_at"
+        states = [one.value for one in TaskState if state in (None, one)]
+        wanted = {"namespace_id": caller.namespace_id, "operation_key": key, "states": states}
+    elif state is not None:
+        statement, order, wanted = LIST, "updated_at", {"state": state.value}
+    else:
+        raise InvalidValue("state", "is required")
 
     async def work(tx: Transaction) -> list[tuple[Any, ...]]:
         return await tx.fetch(
-            LIST,
+            statement,
             {
                 "queue_id": caller.queue_id,
                 "application_id": caller.application_id,
-                "state": state.value,
+                **wanted,
                 "at": at,
                 "task_id": task_id,
                 "page": limit + 1,
@@ -124,7 +155,7 @@ async def list_tasks(
     found = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
     rows = [dict(zip((column.name for column in _SUMMARY), row, strict=True)) for row in found]
     shown = rows[:limit]
-    more = _cursor(shown[-1]["updated_at"], shown[-1]["task_id"]) if len(rows) > limit else UNSET
+    more = _cursor(shown[-1][order], shown[-1]["task_id"]) if len(rows) > limit else UNSET
     return TaskPage(tasks=[_summary(row) for row in shown], next=more)
 
 

@@ -18,7 +18,7 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
-from orbit.protocol.json.values import parse_counter
+from orbit.protocol.json.values import parse_counter, parse_key
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
@@ -43,7 +43,8 @@ async def _submit_task(call: Call) -> Answer:
 
 
 async def _list_tasks(call: Call) -> Answer:
-    return Answer(await listing.list_tasks(call.platform, call.caller, call.query["state"], *place(call, None)))
+    state, key = call.query.get("state"), call.query.get("key")
+    return Answer(await listing.list_tasks(call.platform, call.caller, state, *place(call, None), key=key))
 
 
 async def _get_task(call: Call) -> Answer:
@@ -108,11 +109,16 @@ _WAIT: Final = Query(
 )
 _LIST: Final = (
     Query(
+        "key",
+        "Only the task with this operation key and its manual retries, oldest first. Without it, `state` is required.",
+        {"type": "string", "pattern": "^[!-~]+$", "maxLength": 128},
+        lambda text: parse_key(text, "key"),
+    ),
+    Query(
         name="state",
         description="The state of the tasks.",
         schema={"type": "string", "enum": [state.value for state in TaskState]},
         parse=_state,
-        required=True,
     ),
     *paging(listing.CURSOR, listing.parse_cursor),
 )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
+from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events import frames as event_frames
@@ -18,6 +19,7 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 from orbit.protocol.worker import frames as worker_frames
 from orbit.server.records import browse
 from orbit.server.records.depths import MOST
+from orbit.server.records.keys import labels_of
 from orbit.server.web.pages.problems import problems
 from orbit.server.web.pages.timeline import DECISIONS, Attempt, end_of, lines
 
@@ -44,7 +46,7 @@ _QUEUE: Final = ("name", "paused", "concurrency_limit", "start_limit", "start_wi
 _TASK: Final = (
     *("queue_id", "queue", "application", "handler", "handler_version", "state", "version", "attempt_count"),
     *("max_attempts", "recovery_safety", "effect_uncertain", "error_code", "created_at", "updated_at", "available_at"),
-    *("deadline_at", "cancel_requested_at", "retry_of", "payload_bytes", "result_bytes", "now"),
+    *("deadline_at", "cancel_requested_at", "retry_of", "payload_bytes", "result_bytes", "now", "key", "labels"),
 )
 _SUBSCRIPTION: Final = (
     *("queue_id", "queue", "application", "event_types", "enabled", "window", "attempt_budget", "created_at"),
@@ -99,22 +101,25 @@ class Pages:
         )
 
     async def find(self, request: Request) -> Content:
-        """Show what has this id."""
+        """Show what has this id or key."""
         try:
-            wanted = parse_id(request.query.get("id", "").strip().lower(), "An id")
-            return await self._lanes.read(lambda tx: self._found(tx, wanted, request), budget_s=ANSWER_S)
+            key, wanted = parse_search(request.query.get("id", ""))
+            return await self._lanes.read(lambda tx: self._found(tx, key, wanted, request), budget_s=ANSWER_S)
         except InvalidValue as error:
             return Content("wrong.html", {"reason": str(error)}, HTTPStatus.BAD_REQUEST)
         except Gone:
-            reason = "There is no task, event, queue or subscription with this id. Perhaps it was removed."
+            reason = "There is no task, event, queue or subscription with this id or key. Perhaps it was removed."
             return Content("wrong.html", {"reason": reason}, HTTPStatus.NOT_FOUND)
         except DatabaseError as error:
             return Content("wrong.html", {"reason": f"The database does not answer: {error}"})
 
-    async def _found(self, tx: Transaction, wanted: str, request: Request) -> Content:
-        found = await tx.fetch_one(browse.FIND, {"id": wanted})
-        if found is None:
-            raise Gone
+    async def _found(self, tx: Transaction, key: str, wanted: str | None, request: Request) -> Content:
+        found = None if wanted is None else await tx.fetch_one(browse.FIND, {"id": wanted})
+        if wanted is None or found is None:
+            keyed = await tx.fetch(browse.KEYED, {"key": key, "count": TASKS})
+            if not keyed:
+                raise Gone
+            return Content("keyed.html", {"key": key, "tasks": keyed})
         kind, one = found
         match kind:
             case "queue":
@@ -170,6 +175,7 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
             "id": task_id,
             "wanted": wanted,
             "task": task,
+            "labels": labels_of(task),
             "lines": lines(attempts, begin, task["now"]),
             "begin": begin,
             "end": end_of(attempts, task["now"]),
