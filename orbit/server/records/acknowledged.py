@@ -1,0 +1,43 @@
+"""The SQL for reading acknowledged deliveries in the order of their numbers. It needs no index of its own."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit.mysql.statement import Statement
+
+_OF: Final = "FROM deliveries FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
+_ACKED: Final = f"{_OF} AND in_window = 0 AND state = 'ACKED'"
+_OPEN: Final = ((0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED"))
+
+CLOCKS: Final = Statement(
+    "SELECT UTC_TIMESTAMP(6),"
+    " (SELECT created_at FROM deliveries WHERE delivery_no <= %s ORDER BY delivery_no DESC LIMIT 1)",
+    ("after",),
+)
+"""The time, and that of the last delivery up to a number."""
+
+END: Final = Statement(
+    "SELECT COUNT(*), MAX(delivery_no) FROM"  # noqa: S608 - constants
+    f" (SELECT delivery_no {_ACKED} AND delivery_no > %s ORDER BY delivery_no LIMIT %s) AS page",
+    ("subscription_id", "after", "page"),
+)
+
+OPEN: Final = Statement(
+    " UNION ALL ".join(
+        f"(SELECT delivery_no {_OF} AND in_window = {in_window} AND state = '{state}' AND delivery_no <= %s"
+        " ORDER BY delivery_no LIMIT %s)"
+        for in_window, state in _OPEN
+    ),
+    ("subscription_id", "end", "most") * len(_OPEN),
+)
+"""One statement, so that a delivery that changes its state meanwhile is in exactly one part."""
+
+BETWEEN: Final = Statement(
+    f"SELECT JSON_ARRAYAGG(event_id), MAX(IF(created_at < %s, delivery_no, NULL)) {_ACKED}"
+    " AND delivery_no > %s AND delivery_no <= %s",
+    ("before", "subscription_id", "after", "end"),
+)
+"""The events, and the last number from before a time. One value costs the driver far less than a row for each event."""
+
+AMONG: Final = Statement(f"SELECT event_id {_ACKED} AND delivery_no IN (%s)", ("subscription_id", "numbers"))

@@ -1,0 +1,68 @@
+"""List what was acknowledged since a checkpoint, at a cost that depends only on what is new.
+
+Deliveries are neither committed nor acknowledged in the order of their numbers. So a checkpoint stays behind the
+transactions that may still run, and names the deliveries before it that are open.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.protocol.http.acknowledged import MAX_OPEN, AcknowledgedPage, Checkpoint
+from orbit.server.records import acknowledged as sql
+from orbit.server.services.events.subscriptions import load
+
+if TYPE_CHECKING:
+    from orbit.mysql.transaction import Transaction
+    from orbit.server.platform import Platform
+    from orbit.server.services.access import Caller
+
+PAGE: Final = 2000
+SETTLED: Final = timedelta(seconds=25)
+"""Several times the budget of a transaction. Nothing is committed before a delivery of this age any more."""
+
+
+async def list_page(platform: Platform, caller: Caller, subscription_id: str, since: Checkpoint) -> AcknowledgedPage:
+    """Return one page. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
+
+    async def work(tx: Transaction) -> AcknowledgedPage:
+        await load(tx, caller, subscription_id)
+        ((now, created_at),) = await tx.fetch(sql.CLOCKS, {"after": since.after})
+        # After Orbit's own database went back, MySQL uses the numbers again.
+        reused = created_at is not None and _ms(created_at) > since.at_ms
+        return await _read(tx, subscription_id, Checkpoint() if reused else since, now)
+
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+
+
+async def _read(tx: Transaction, subscription_id: str, since: Checkpoint, now: datetime) -> AcknowledgedPage:
+    of = {"subscription_id": subscription_id}
+    ((count, end),) = await tx.fetch(sql.END, {**of, "after": since.after, "page": PAGE})
+    end = end or since.after
+    # The open ones first: what is acknowledged meanwhile is then in both lists, and not in neither.
+    still_open = sorted(number for (number,) in await tx.fetch(sql.OPEN, {**of, "end": end, "most": MAX_OPEN + 1}))
+    ((ids, settled),) = await tx.fetch(sql.BETWEEN, {**of, "after": since.after, "end": end, "before": now - SETTLED})
+    event_ids = msgspec.json.decode(ids or "[]", type=list[str])
+    if closed := sorted(set(since.open).difference(still_open)):
+        event_ids += [event_id for (event_id,) in await tx.fetch(sql.AMONG, {**of, "numbers": closed})]
+    settled = settled or since.after
+    after = min(settled, still_open[MAX_OPEN] - 1) if len(still_open) > MAX_OPEN else settled
+    checkpoint = Checkpoint(
+        after=after,
+        at_ms=since.at_ms if after == since.after else _ms(now),
+        open=tuple(number for number in still_open if number <= after),
+    )
+    following = checkpoint if after == end else Checkpoint(after=end, at_ms=_ms(now + SETTLED))
+    return AcknowledgedPage(
+        event_ids=event_ids,
+        checkpoint=checkpoint,
+        recent=settled < end,
+        next=following if count == PAGE else msgspec.UNSET,
+    )
+
+
+def _ms(moment: datetime) -> int:
+    return int(moment.replace(tzinfo=UTC).timestamp() * 1000)
