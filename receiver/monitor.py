@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
     from receiver.inbox.store import Store
+    from receiver.loss.watch import LossWatch
     from receiver.outage import Outage
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
@@ -61,6 +62,7 @@ class Monitor:
         outage: Outage,
         tally: Tally,
         draining: asyncio.Event,
+        loss: LossWatch | None = None,
     ) -> None:
         self.consumer = consumer
         self._store = store
@@ -71,6 +73,7 @@ class Monitor:
         """What the receiver's connections know about the database's primary."""
         self._outage = outage
         self.tally = tally
+        self._loss = loss
         self._draining = draining
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
@@ -79,6 +82,11 @@ class Monitor:
     def pages(self) -> Pages:
         """The pages by path."""
         return {"/metrics": self.metrics, "/livez": alive, "/readyz": self.ready}
+
+    @property
+    def missing(self) -> int | None:
+        """At least so many acknowledged events are not stored. None if this is not known."""
+        return None if self._loss is None else self._loss.missing
 
     async def close(self) -> None:
         """End a question to the database that is under way."""
@@ -169,6 +177,10 @@ class Monitor:
             "Attempts that were left when an event was not stored.",
             tally.attempts_left,
         )
+        if self.missing is not None:
+            yield metrics.gauge(
+                "receiver_missing_events", "At least so many acknowledged events are not stored.", self.missing
+            )
         if waiting is not None:
             yield metrics.gauge(
                 "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", waiting

@@ -11,6 +11,7 @@
 | ORBIT_QUEUE_ID                    | demo, consume | replaces the file's queue                                      |
 | ORBIT_SUBSCRIPTION_ID             | consume       | the subscription to consume                                    |
 | RECEIVER_HANDLER                  | consume       | your own function, see `receiver.handler`                      |
+| RECEIVER_AUTO_REPLAY              | consume       | 1 or 0: replay lost events; default: only without a handler    |
 | ORBIT_LOG_TRACEBACKS              | consume       | 1 logs the message and traceback of a failed handler           |
 | RECEIVER_HTTP, or --http          | consume       | where to answer for the monitoring; default: nowhere           |
 | RECEIVER_PAGE, or --page          | consume       | where to show the state in a browser; default: nowhere         |
@@ -67,6 +68,12 @@ class ConsumeSettings(Settings):
 
     subscription_id: str
     handler: OnResult | None = None
+    auto_replay: bool | None = None
+
+    @property
+    def repairs(self) -> bool:
+        """Whether lost events are replayed unasked. A handler's tables may not have lost them."""
+        return self.handler is None if self.auto_replay is None else self.auto_replay
 
 
 def load_dsn(variables: Mapping[str, str]) -> DSN:
@@ -102,6 +109,7 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         credentials=settings.credentials,
         subscription_id=_subscription_id(variables),
         handler=_handler(variables),
+        auto_replay=_auto_replay(variables),
     )
 
 
@@ -128,6 +136,7 @@ def from_arguments(
             Endpoint.parse(url, source="url")
         return ConsumeSettings(
             handler=_handler(variables) if handler is None else check_handler(handler),
+            auto_replay=_auto_replay(variables),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
             url=_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
@@ -158,7 +167,7 @@ def wrong(variables: Mapping[str, str]) -> list[str]:
     """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
     found = []
     readers = (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler, wants_details)
-    for read in readers:
+    for read in (*readers, _auto_replay):
         try:
             read(variables)
         except WRONG as error:
@@ -198,6 +207,13 @@ def _url(variables: Mapping[str, str]) -> str:
 def _handler(variables: Mapping[str, str]) -> OnResult | None:
     name = Environment(variables).optional(VARIABLE)
     return None if name is None else load_handler(name)
+
+
+def _auto_replay(variables: Mapping[str, str]) -> bool | None:
+    value = Environment(variables).optional("RECEIVER_AUTO_REPLAY")
+    if value not in {None, "0", "1"}:
+        raise SettingsError("RECEIVER_AUTO_REPLAY", "must be 0 or 1")
+    return None if value is None else value == "1"
 
 
 def _consumer_name(variables: Mapping[str, str]) -> str:

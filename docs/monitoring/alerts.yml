@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "Events cannot be stored: {{ $labels.outcome }}."
           runbook_url: "docs/operations.md#receiverrefusesevents"
+      - alert: ReceiverEventsMissing
+        expr: max(receiver_missing_events) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Acknowledged events are missing. To bring them back: receiver replay --missing"
+          runbook_url: "docs/operations.md#receivereventsmissing"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
         for: 30m

@@ -24,8 +24,10 @@ from receiver.backlog import AGAIN, read_backlog
 from receiver.commands.looking import looking
 from receiver.commands.run import FAILURE, read_settings, run, say, sentence
 from receiver.consume import scope
+from receiver.inbox import state
 from receiver.inbox.look import TooLarge
 from receiver.inbox.outcome import Outcome
+from receiver.loss.check import LossCheck, NodeTooOld
 from receiver.page.problems import causes
 from receiver.quarantine.rows import Quarantine
 from receiver.settings import load_consume
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 5.0
+COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 
@@ -97,6 +100,8 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
             " some of them are stored"
         )
     silent = {name.lower() for name, answer in zip(asked, answers, strict=True) if not answer}
+    if silent.isdisjoint({"database", "orbit"}):
+        found |= await answered("missing events", _missing(settings, problems), problems)
     problems[:0] = of_instance(found.pop(CHECKS, {}), silent)
     return found
 
@@ -192,6 +197,27 @@ async def _quarantined(settings: ConsumeSettings, problems: list[str]) -> int | 
     if waiting:
         problems.append(f"database: refused events wait for a person: {waiting}; run: receiver quarantine list")
     return waiting
+
+
+async def _missing(settings: ConsumeSettings, problems: list[str]) -> dict[str, Any]:
+    """Compare now, so that the answer does not depend on a running receiver."""
+    lane = Lane(settings.dsn, name="receiver-status", only_reads=True)
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client, asyncio.timeout(COMPARE_S):
+            check = LossCheck(client, lane, scope(settings), settings.subscription_id)
+            missing = len(await check.missing(has_state=await state.usable(lane) is None))
+    except NodeTooOld as error:
+        return {"missing_unknown": str(error)}
+    except TimeoutError:
+        return {"missing_unknown": "too many events to compare; run: receiver replay --missing --dry-run"}
+    finally:
+        await lane.close()
+    if missing:
+        problems.append(
+            f"database: it went back, and acknowledged events are missing: at least {missing}. If your handler's tables"
+            " went back too, run: receiver replay --missing"
+        )
+    return {"missing_at_least": missing}
 
 
 async def _platform(settings: ConsumeSettings, problems: list[str]) -> dict[str, Any]:

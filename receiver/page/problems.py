@@ -40,6 +40,7 @@ def problems(
     *,
     quarantined: int | None = None,
     only_failed: bool = False,
+    missing: int | None = None,
 ) -> list[Problem]:
     """Return the problems.
 
@@ -54,6 +55,17 @@ def problems(
         *_now(checks, database),
         *_events(tally, failed, refused, kept=quarantined is not None, every=checks["handler"] is not None),
     ]
+    if missing:
+        found.append(
+            Problem(
+                title=f"Acknowledged events are missing: at least {missing:,}",
+                advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
+                " because it is called again. Then run:",
+                command="receiver replay --missing",
+                section="ReceiverEventsMissing",
+                urgent=True,
+            )
+        )
     if isinstance(backlog, str):
         if checks["orbit"] is None:
             found.append(

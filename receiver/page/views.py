@@ -94,6 +94,7 @@ class Pages:
             tally,
             facts.settings.subscription_id,
             quarantined=None if known is None or known.refused is None else await self._count(known.refused),
+            missing=facts.monitor.missing,
             only_failed=known is not None and all(one.reason is Outcome.HANDLER_FAILED for one in known.refused or ()),
         )
         return self._content(

@@ -33,6 +33,7 @@ HEALTHY: Final[dict[str, str | None]] = {
     # A restart, after which counters begin at 0.
     'receiver_events_total{outcome="invalid"}': "3x60 0x60",
     "receiver_last_attempts_total": "1x60 0x60",
+    "receiver_missing_events": "0x120",
     "receiver_quarantined_events": "0x120",
     f'{AGE}{{le="60.0"}}': "0+50x120",
     f'{AGE}{{le="300.0"}}': "0+50x120",
@@ -105,6 +106,12 @@ FAILURES: Final = (
         {'receiver_events_total{outcome="event_conflict"}': "0x30 1x60"},
         31,
         "Events cannot be stored: event_conflict.",
+    ),
+    Failure(
+        "ReceiverEventsMissing",
+        {"receiver_missing_events": "0x30 3x60"},
+        32,
+        "Acknowledged events are missing. To bring them back: receiver replay --missing",
     ),
     Failure(
         "ReceiverQuarantineOpen",

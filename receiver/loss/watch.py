@@ -1,0 +1,124 @@
+"""Check for lost events while a receiver runs, and bring them back if that is allowed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.mysql.statement import Statement
+from orbit.runtime.logs import get_logger
+from receiver.inbox import state
+from receiver.loss.check import CALL_S, NodeTooOld
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from receiver.loss.check import LossCheck
+
+EVERY_S: Final = 10.0
+START_S: Final = 3.0
+"""The start waits so long for the first check. That of a large inbox goes on beside the deliveries."""
+QUIET_S: Final = 5.0
+"""Before a repair, no table may be created or dropped for so long."""
+RETRY_MOST_S: Final = 600.0
+
+_TABLES: Final = Statement(
+    "SELECT TABLE_NAME, CREATE_TIME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() ORDER BY TABLE_NAME"
+)
+_IN_USE: Final = Statement("SHOW OPEN TABLES WHERE In_use > 0 AND `Database` = DATABASE()")
+_SAMPLES: Final = 50
+
+_log: Final = get_logger(__name__)
+
+
+class LossWatch:
+    """At least `missing` acknowledged events are not stored. None: this is not known."""
+
+    def __init__(self, check: LossCheck, lanes: LanePool, repair: Callable[[], Awaitable[object]] | None) -> None:
+        self._check = check
+        self._lanes = lanes
+        self._repair = repair
+        self._checked = asyncio.Event()
+        self._usable = False
+        self._obstacle: str | None = None
+        self._retry_s = EVERY_S
+        self._retry_at = 0.0
+        self.missing: int | None = None
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Check now, and again and again until the context ends."""
+        task = asyncio.create_task(self._run(), name="receiver-loss")
+        try:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._checked.wait(), START_S)
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait({task})
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                obstacle = await self._round()
+            except NodeTooOld as error:
+                obstacle = str(error)
+            except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
+                obstacle = type(error).__name__
+            if obstacle not in {None, self._obstacle}:
+                _log.warning("missing events not checked", reason=obstacle)
+            self._obstacle = obstacle
+            self._checked.set()
+            await asyncio.sleep(EVERY_S)
+
+    async def _round(self) -> str | None:
+        """Return why nothing can be checked, or None."""
+        if not self._usable and (reason := await state.usable(self._lanes)):
+            return f"{reason}; run: receiver migrate"
+        self._usable = True
+        await self._look()
+        self._checked.set()
+        clock = asyncio.get_running_loop().time
+        if self.missing and self._repair is not None and clock() >= self._retry_at and await self._at_rest():
+            await self._repair()
+            # A repair reads everything again, which is of no use for an event that the handler always refuses.
+            self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
+            await self._look()
+        return None
+
+    async def _look(self) -> None:
+        missing = await self._check.missing(advance=True)
+        if missing and not self.missing:
+            _log.error(
+                "events missing",
+                at_least=len(missing),
+                automatic=self._repair is not None,
+                command="receiver replay --missing",
+            )
+        elif self.missing and not missing:
+            _log.info("missing events are back")
+            self._retry_at, self._retry_s = 0.0, EVERY_S
+        self.missing = len(missing)
+
+    async def _at_rest(self) -> bool:
+        """Return False while a dump is being restored, when some tables have gone back and others have not.
+
+        A restore keeps creating tables, or holds the newest one all the time while it fills it.
+        """
+        before = await self._fetch(_TABLES)
+        latest = max(created for _, created in before if created)
+        held = {name for name, created in before if created == latest}
+        for _ in range(_SAMPLES):
+            if held:
+                held &= {row[1] for row in await self._fetch(_IN_USE)}
+            await asyncio.sleep(QUIET_S / _SAMPLES)
+        return not held and await self._fetch(_TABLES) == before
+
+    async def _fetch(self, statement: Statement) -> list[tuple[Any, ...]]:
+        async def work(tx: Transaction) -> list[tuple[Any, ...]]:
+            return await tx.fetch(statement)
+
+        return await self._lanes.read(work, budget_s=CALL_S)
