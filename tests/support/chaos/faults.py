@@ -5,12 +5,17 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
+import pymysql
+
+from tests.support.chaos import look
 from tests.support.chaos.world import RESTART_S
+from tests.support.database.dump import dump, events_in, restore
 from toxiproxy import (
     CutAfterCommit,
     CutAfterStatement,
@@ -145,6 +150,22 @@ async def pause_mysql(side: str, world: World, planned: Planned) -> None:
             await asyncio.to_thread(control.resume)
 
 
+async def go_back(world: World, planned: Planned) -> None:
+    """All tables of the receivers return to an earlier state. The proof is an acknowledged event that is gone."""
+    dsn = world.receiver_dsn
+    async with world.busy["receiver"], asyncio.timeout(FIRE_S):
+        earlier = await asyncio.to_thread(dump, dsn)
+        later: frozenset[str] = frozenset()
+        while not later:
+            await asyncio.sleep(planned.lasts_s)
+            with suppress(pymysql.MySQLError):  # the platform's MySQL is away
+                now = await asyncio.to_thread(look.snapshot, dsn, world.platform_dsn, world.subscription_id)
+                later = now.acknowledged.intersection(now.inbox) - events_in(earlier)
+        gone = events_in(await asyncio.to_thread(restore, dsn, earlier)) - events_in(earlier)
+        world.taken_back.update(gone)
+        assert later - events_in(await asyncio.to_thread(dump, dsn)), "no acknowledged event is gone"
+
+
 def _of(several: Sequence[T], planned: Planned) -> T:
     """The one that the plan has chosen."""
     return several[planned.target % len(several)]
@@ -227,6 +248,7 @@ CATALOGUE: Final[Mapping[str, Cause]] = MappingProxyType(
         "kill the receivers' MySQL": partial(kill_mysql, "receiver"),
         "kill the receivers' MySQL at a COMMIT": partial(kill_mysql_at_commit, "receiver"),
         "pause the receivers' MySQL": partial(pause_mysql, "receiver"),
+        "the receiver's database goes back to an earlier state": go_back,
         "kill the platform's MySQL": partial(kill_mysql, "platform"),
         "kill the platform's MySQL at a COMMIT": partial(kill_mysql_at_commit, "platform"),
         "pause the platform's MySQL": partial(pause_mysql, "platform"),

@@ -58,6 +58,7 @@ class History:
     `snapshots` are in the order of their times. The last one was taken when everything had come to rest. `ended` has
     the version and the state of each task that has ended, and `accepted` the tasks that the platform has accepted.
     `connections` has what the proxies saw of each connection between a receiver and its MySQL.
+    `taken_back` says how often a fault has removed an event from the receivers' database.
     """
 
     sent: Mapping[str, str]
@@ -66,6 +67,7 @@ class History:
     ended: Mapping[str, tuple[int, str]] = field(default_factory=dict)
     accepted: frozenset[str] = frozenset()
     connections: Sequence[Sequence[Entry]] = ()
+    taken_back: Mapping[str, int] = field(default_factory=dict)
     _parsed: dict[str, Event] = field(default_factory=dict, repr=False)
 
     @property

@@ -70,6 +70,7 @@ class Run:
             "duplicates": sum(line.message == "event duplicate" for line in history.told),
             "unconfirmed": len(doubts),
             "resolved": len(doubts & history.final.inbox.keys()),
+            "taken_back": len(history.taken_back),
             "lost": len(wrong.get("nothing_lost", ())),
             "doubled": len(wrong.get("nothing_doubled", ())),
             "handler_rows": len(history.final.bookings),
@@ -126,6 +127,7 @@ async def _everything(run: Run, handlers: Handlers, folder: Path) -> None:
         run.history = History(
             sent=look.sent(world.platform_dsn, world.subscription_id),
             snapshots=run.snapshots,
+            taken_back=world.taken_back,
             told=world.told(),
             ended=look.ended(world.platform_dsn, world.queue_id),
             accepted=frozenset(run.tasks),
@@ -196,7 +198,7 @@ async def _snapshot(world: World) -> Snapshot:
 
 
 async def _drain(run: Run, world: World) -> None:
-    """Wait until every task has ended and every event was acknowledged. What is missing later is a violation."""
+    """Wait until every task has ended and every event is acknowledged and stored. What is not is a violation."""
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_S):
             while True:
@@ -204,7 +206,8 @@ async def _drain(run: Run, world: World) -> None:
                 sent = await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id)
                 states = {state for _, state in ended.values()}
                 over = ended.keys() >= set(run.tasks) and TaskState.NEEDS_REVIEW not in states
-                if over and run.snapshots[-1].acknowledged >= sent.keys():
+                now = await _snapshot(world)
+                if over and now.acknowledged.intersection(now.inbox) >= sent.keys():
                     return
                 await asyncio.sleep(0.5)
 

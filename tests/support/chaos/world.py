@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -120,6 +121,7 @@ class World:
         self.members: list[Member] = []
         self.proxies: dict[str, list[MySQLProxy]] = {"platform": [], "receiver": []}
         """One for each node and each receiver, in front of the MySQL of its side."""
+        self.taken_back: Counter[str] = Counter()
         self.busy = {name: asyncio.Lock() for name in ("node 0", "node 1", "platform", "receiver")}
 
     async def __aenter__(self) -> Self:
@@ -176,7 +178,9 @@ class World:
                 dsn=await self._through("receiver", accounts.run),
                 subscription_id=self.subscription_id,
             )
-            member = Member({**variables, "RECEIVER_HANDLER": f"{shop.__name__}:on_result"})
+            member = Member(
+                {**variables, "RECEIVER_HANDLER": f"{shop.__name__}:on_result", "RECEIVER_AUTO_REPLAY": "1"}
+            )
             self.members.append(member)
             running = asyncio.create_task(member.run(), name=f"receiver-{number}")
             self._stack.push_async_callback(_end, running)

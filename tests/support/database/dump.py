@@ -1,0 +1,36 @@
+"""Take all rows of a database at one moment, and put them back later."""
+
+from orbit.sandbox.mysql.server import admin_cursor
+
+
+def dump(dsn):
+    """The rows by table."""
+    with admin_cursor(dsn) as cursor:
+        cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        cursor.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
+        cursor.execute("SHOW TABLES")
+        return {table: _rows(cursor, table) for (table,) in cursor.fetchall()}
+
+
+def restore(dsn, tables):
+    """Replace the rows of these tables in one transaction. Return what they had before."""
+    with admin_cursor(dsn) as cursor:
+        cursor.execute("SET autocommit = 0, foreign_key_checks = 0")
+        cursor.execute("LOCK TABLES " + ", ".join(f"{table} WRITE" for table in tables))
+        before = {table: _rows(cursor, table) for table in tables}
+        for table, rows in tables.items():
+            cursor.execute(f"DELETE FROM {table}")
+            if rows:
+                cursor.executemany(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(rows[0]))})", rows)
+        cursor.execute("COMMIT")
+    return before
+
+
+def events_in(tables):
+    """The ids in the inbox."""
+    return {row[2] for row in tables["receiver_inbox"]}
+
+
+def _rows(cursor, table):
+    cursor.execute(f"SELECT * FROM {table}")
+    return cursor.fetchall()
