@@ -82,7 +82,7 @@ async def _prune(
     async with Reader(dsn) as reader:
         length = await reader.size()
     with progress("pruning", length) as shown:
-        async with Pruner(dsn, **scope(settings), progress=shown) as pruner:
+        async with Pruner(dsn, **scope(settings), progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending
             before = await pruner.before(older_than, limit)
             _explain(before, limit)

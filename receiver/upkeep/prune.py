@@ -21,8 +21,12 @@ from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_any_time
+from receiver.inbox import state
 from receiver.inbox.body import Body, body_of, without_result
 from receiver.inbox.statements import IS_STORED
+from receiver.upkeep.pruned import note_pruned
 from receiver.upkeep.removal import OldEvent, OldView, removable
 
 if TYPE_CHECKING:
@@ -125,6 +129,7 @@ class Pruned(NamedTuple):
 
 class _TaskOf(msgspec.Struct):
     task_id: str
+    occurred_at: str
 
 
 _task_of: Final = msgspec.json.Decoder(_TaskOf)
@@ -135,12 +140,22 @@ class Pruner:
 
     `progress` is called with the number of rows that were looked at. All methods raise PruneRefused, NotCommitted and
     CommitUnconfirmed. They are safe to cancel and to repeat.
+
+    `state_dsn` is an account that may write `receiver_state`, because the one that deletes need not have INSERT.
     """
 
     def __init__(
-        self, dsn: DSN, *, consumer_name: str, queue_id: str, progress: Callable[[int], object] = lambda _: None
+        self,
+        dsn: DSN,
+        *,
+        consumer_name: str,
+        queue_id: str,
+        progress: Callable[[int], object] = lambda _: None,
+        state_dsn: DSN | None = None,
     ) -> None:
         self._lane = Lane(dsn, _TIMES, name="receiver-prune")
+        self._state = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
+        self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._progress = progress
         self._quarantine = 0  # an older receiver has no table for refused events
@@ -151,7 +166,7 @@ class Pruner:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._lane.close()
+        await asyncio.gather(self._lane.close(), self._state.close())
 
     async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the time so long ago by the clock of the database, but not after `horizon`. Both are in UTC."""
@@ -197,6 +212,7 @@ class Pruner:
         """
         pruned = Pruned()
         ((self._quarantine,),) = await self._again(partial(self._fetch, _QUARANTINE))
+        self._has_state = await self._again(partial(state.usable, self._state)) is None
         while True:
             found = Pruned()
             async for event_ids in self._batches(_OLD, before, ()):
@@ -210,10 +226,13 @@ class Pruner:
         refused = await tx.fetch(_REFUSED, self._scope) if self._quarantine else []
         contested = {one for row in refused for one in row}
         events = []
+        times: dict[str, datetime] = {}
         for event_id, text, applied in await tx.fetch(_LOCK_EVENTS, {**self._scope, "event_ids": event_ids}):
             try:
-                event = OldEvent(event_id, _task_of.decode(text).task_id, bool(applied))
-            except msgspec.MsgspecError:
+                said = _task_of.decode(text)
+                event = OldEvent(event_id, said.task_id, bool(applied))
+                times[event_id], _ = parse_any_time(said.occurred_at, "occurred_at")
+            except (msgspec.MsgspecError, InvalidValue):
                 continue  # no receiver has written this
             if contested.isdisjoint({event.event_id, event.task_id}):
                 events.append(event)
@@ -223,6 +242,10 @@ class Pruner:
         rows = await tx.fetch(_LOCK_VIEWS, {**self._scope, "before": before, "task_ids": task_ids})
         removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
         if not dry_run:
+            if removal.events and self._has_state:
+                # This commits first, so a replay never sees the rows gone without it.
+                note = partial(note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
+                await self._state.run(note, budget_s=_TIMES.statement_s)
             for task_id, count in removal.counts.items():
                 await tx.execute(_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
             if removal.events:
