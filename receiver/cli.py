@@ -26,6 +26,7 @@ from receiver.commands.migrate import migrate
 from receiver.commands.prune import prune
 from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
+from receiver.commands.reprocess import reprocess
 from receiver.commands.run import (
     FAILURE,
     INTERRUPTED,
@@ -80,6 +81,7 @@ main.add_command(prune)
 main.add_command(quarantine)
 main.add_command(verify)
 main.add_command(rebuild_view)
+main.add_command(reprocess)
 
 
 @main.command("init", epilog=examples("receiver init --subscribe"))

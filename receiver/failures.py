@@ -14,6 +14,7 @@ from receiver.consume import SubscriptionRefused
 from receiver.demo import DemoFailed
 from receiver.inbox.look import TooLarge
 from receiver.install import InstallRefused
+from receiver.reprocess.run import ReprocessRefused
 from receiver.settings import DSN_VARIABLE
 from receiver.startup import DatabaseRefused
 from receiver.upkeep.migrate import MigrationRefused
@@ -26,6 +27,7 @@ EXPECTED: Final = (
     InstallRefused,
     MigrationRefused,
     PruneRefused,
+    ReprocessRefused,
     DatabaseRefused,
     SubscriptionRefused,
     SettingsError,

@@ -1,0 +1,109 @@
+"""`receiver reprocess`: run a function over the stored events."""
+
+from __future__ import annotations
+
+import sqlite3
+import traceback
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.times import LaneTimes
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_name
+from orbit.runtime.logs import configure_logging
+from orbit.runtime.settings import SettingsError
+from orbit.sdk.usercode.exceptions import wants_details
+from orbit.terminal.examples import examples
+from orbit.terminal.lines import printable
+from receiver.checks.reading import Reader
+from receiver.commands.progress import progress
+from receiver.commands.run import (
+    USAGE,
+    fail,
+    log_level_option,
+    print_lines,
+    read_settings,
+    run,
+    say,
+    warn_of_exposure,
+)
+from receiver.consume import scope
+from receiver.handler import VARIABLE, OnResult, load_handler
+from receiver.inbox import state
+from receiver.inbox.outcome import HandlerFailed
+from receiver.reprocess.index import Index
+from receiver.reprocess.run import BUDGET_S, Position, ReprocessRefused, Run
+from receiver.settings import load
+from receiver.startup import check_again
+
+if TYPE_CHECKING:
+    from receiver.settings import Settings
+
+_NAME_LENGTH: Final = 48
+
+
+@click.command(epilog=examples("receiver reprocess --run fix-totals --handler shop:on_result"))
+@click.option("--run", "name", metavar="NAME", required=True, help="The name under which the position is stored.")
+@click.option("--handler", "function", metavar="MODULE:FUNCTION", required=True, help="The function to call.")
+@log_level_option
+def reprocess(log_level: str, name: str, function: str) -> None:
+    """Run a function over the stored events.
+
+    Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
+    event and run. After an interruption or a failure, the same command goes on. Receivers can run meanwhile.
+
+    This is for one RECEIVER_NAME and queue. It has the settings of `receiver consume`, but does not ask Orbit.
+    """
+    configure_logging(log_level.upper())
+    settings = read_settings(load)
+    details = read_settings(wants_details)
+    try:
+        parse_name(name, "--run", max_length=_NAME_LENGTH)
+        handler = load_handler(function)
+    except (InvalidValue, SettingsError) as error:
+        fail(str(error).replace(VARIABLE, "--handler"), USAGE)
+    warn_of_exposure(settings.dsn)
+    done = run(_reprocess(settings, name, handler, details=details))
+    print_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
+    if done.pruned:
+        say(f"results that `receiver prune` has removed, and the function did not get: {done.pruned}")
+    if not done.events:
+        say(f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials")
+
+
+async def _reprocess(settings: Settings, name: str, handler: OnResult, *, details: bool) -> Position:
+    lane = Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess")
+    try:
+        await check_again(lane)
+        if reason := await state.usable(lane):
+            raise ReprocessRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
+        async with Reader(settings.dsn) as reader:
+            size = await reader.size()
+        with closing(Index()) as index:
+            return await _finish(Run(lane, index, scope(settings), name, handler), index, size)
+    except HandlerFailed as failed:
+        if details and failed.error is not None:
+            for line in "".join(traceback.format_exception(failed.error)).splitlines():
+                say(printable(line))
+        raise ReprocessRefused(f"{failed}; correct it, and repeat the command to go on") from None
+    except sqlite3.OperationalError as error:
+        raise ReprocessRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
+    finally:
+        await lane.close()
+
+
+async def _finish(work: Run, index: Index, size: int) -> Position:
+    position = await work.begin()
+    if position.finished:
+        say("this run had already finished; to start again, give --run another name")
+        return position
+    with progress("reading", size) as shown:
+        await work.read_inbox(position.begun, shown)
+    with progress("reprocessing", index.count(position.after)) as shown:
+        while not position.finished:
+            before, position = position, await work.step()
+            shown(position.events - before.events)
+    return position

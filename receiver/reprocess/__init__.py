@@ -1,0 +1,1 @@
+"""Run a function over stored events, once for each event and run."""
