@@ -22,6 +22,8 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.tasks import (
+    Binding,
+    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,
@@ -108,6 +110,8 @@ __all__ = [
     "AttemptState",
     "AuditEntry",
     "AuditPage",
+    "BindSubscription",
+    "Binding",
     "Cancellation",
     "Cancelled",
     "Capability",

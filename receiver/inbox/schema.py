@@ -92,7 +92,7 @@ receiver_quarantine: Final = Table(
 receiver_state: Final = Table(
     "receiver_state",
     metadata,
-    _consumer_name(comment="接收用途的固定名称，与收件箱一致"),
+    _consumer_name(comment="状态所属的接收用途名称"),
     _id("queue_id", primary_key=True, comment="状态所属队列的标识"),
     Column("name", String(128), primary_key=True, nullable=False, comment="状态项的名称"),
     Column("value", TEXT(), nullable=False, comment="状态项的值"),

@@ -57,10 +57,11 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
 
 async def usable(lane: Lane | LanePool) -> str | None:
     """Return why this account cannot read and write the table, or None. Raises NotCommitted. Safe to cancel."""
-    return await lane.read(_obstacle, budget_s=CALL_S)
+    return await lane.read(obstacle, budget_s=CALL_S)
 
 
-async def _obstacle(transaction: Transaction) -> str | None:
+async def obstacle(transaction: Transaction) -> str | None:
+    """Return what `usable` returns, within a transaction."""
     row = await transaction.fetch_one(_PRIVILEGES)
     if row is None:
         return "the table receiver_state is missing, or the account has no privilege on it"

@@ -1,6 +1,6 @@
 -- Version 3: what a receiver remembers besides events, such as the identity of its database.
 CREATE TABLE receiver_state (
-    consumer_name VARCHAR(64) NOT NULL COMMENT '接收用途的固定名称，与收件箱一致',
+    consumer_name VARCHAR(64) NOT NULL COMMENT '状态所属的接收用途名称',
     queue_id VARCHAR(32) NOT NULL COMMENT '状态所属队列的标识',
     name VARCHAR(128) NOT NULL COMMENT '状态项的名称',
     value TEXT NOT NULL COMMENT '状态项的值',

@@ -301,6 +301,28 @@ class CreateSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_field
     attempt_budget: Annotated[int, Meta(ge=1, le=100)] = 10
 
 
+class Binding(Struct, frozen=True, kw_only=True):
+    """The receiver of a subscription. `location` is a digest of where its database was at its last start."""
+
+    name: Name
+    database_id: Id
+    location: Id
+    handler: bool
+
+
+class BindSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /v1/subscriptions/{subscription_id}/bind and /rebind."""
+
+    name: Name
+    database_id: Id
+    location: Id
+    handler: bool
+
+    def binding(self) -> Binding:
+        """Return the binding that this asks for."""
+        return Binding(**msgspec.structs.asdict(self))
+
+
 class Subscription(Struct, frozen=True, kw_only=True):
     """A subscription to a queue's events. `window` limits the deliveries that are leased, expired or tried before."""
 
@@ -312,6 +334,7 @@ class Subscription(Struct, frozen=True, kw_only=True):
     attempt_budget: int
     created_at: Time
     updated_at: Time
+    binding: Binding | UnsetType = UNSET
 
 
 class DeliveryRecord(Struct, frozen=True, kw_only=True):

@@ -210,6 +210,7 @@ subscriptions: Final = Table(
     Column("attempt_budget", Integer, nullable=False),
     _time("created_at"),
     _time("updated_at"),
+    Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
     Index("ix_subscriptions_queue", "queue_id"),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
     **_TABLE,

@@ -9,13 +9,16 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
 from sqlalchemy import bindparam, func, insert, literal_column, select, update
 
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
-from orbit.protocol.http.tasks import CreateSubscription, EventType, Subscription, SubscriptionPage
+from orbit.protocol.http.tasks import Binding, CreateSubscription, EventType, Subscription, SubscriptionPage
 from orbit.protocol.json.values import format_time, new_id
+from orbit.server.decide.binding import may_bind
 from orbit.server.decide.subscription import digest, earlier_digests
+from orbit.server.records import bindings
 from orbit.server.records.tables import namespaces, queues, subscriptions
 from orbit.server.services.access import check_queue, not_found, reach
 from orbit.server.services.operations import Operation, known, once
@@ -40,6 +43,7 @@ _COLUMNS: Final = (
     subscriptions.c.attempt_budget,
     subscriptions.c.created_at,
     subscriptions.c.updated_at,
+    subscriptions.c.binding,
 )
 _ONE: Final = select(*_COLUMNS).where(subscriptions.c.subscription_id == bindparam("subscription_id"))
 _READ: Final = compile_statement(_ONE)
@@ -90,6 +94,7 @@ class SubscriptionRow:
     attempt_budget: int
     created_at: datetime
     updated_at: datetime
+    binding: str | None
 
 
 async def create(
@@ -150,6 +155,7 @@ async def create(
                 "attempt_budget": request.attempt_budget,
                 "created_at": locked[0],
                 "updated_at": locked[0],
+                "binding": None,
             },
         )
         await tx.execute(_COUNT_ONE_MORE, {"the_queue_id": request.queue_id})
@@ -204,6 +210,25 @@ async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, 
     return _shown(row)
 
 
+async def bind(
+    platform: Platform, caller: Caller, subscription_id: str, wanted: Binding, *, force: bool
+) -> Subscription:
+    """Bind a subscription, with `force` also one that has another receiver. Return it with the binding that holds.
+
+    Safe to repeat, also after a cancellation. Raises what `set_enabled` raises.
+    """
+
+    async def work(tx: Transaction) -> SubscriptionRow:
+        row = await load(tx, caller, subscription_id, lock=True)
+        bound = _binding(row)
+        if bound == wanted or not (force or may_bind(bound, wanted)):
+            return row
+        await bindings.write(tx, subscription_id, wanted)
+        return await load(tx, caller, subscription_id)
+
+    return _shown(await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
+
+
 async def load(tx: Transaction, caller: Caller, subscription_id: str, *, lock: bool = False) -> SubscriptionRow:
     """Read a subscription, with `lock` FOR UPDATE. Raises ApiError if the caller cannot access it."""
     row = await tx.fetch_one(_LOCK if lock else _READ, {"subscription_id": subscription_id})
@@ -229,6 +254,10 @@ def _row(row: tuple[Any, ...]) -> SubscriptionRow:
     return replace(found, event_types=tuple(EventType(name) for name in row[4].split(" ")), enabled=bool(found.enabled))
 
 
+def _binding(row: SubscriptionRow) -> Binding | None:
+    return None if row.binding is None else msgspec.json.decode(row.binding, type=Binding)
+
+
 def _shown(row: SubscriptionRow) -> Subscription:
     return Subscription(
         subscription_id=row.subscription_id,
@@ -239,4 +268,5 @@ def _shown(row: SubscriptionRow) -> Subscription:
         attempt_budget=row.attempt_budget,
         created_at=format_time(row.created_at),
         updated_at=format_time(row.updated_at),
+        binding=_binding(row) or msgspec.UNSET,
     )

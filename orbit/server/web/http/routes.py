@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import (
+    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,
@@ -77,6 +78,16 @@ async def _pause_subscription(call: Call) -> Answer:
 async def _resume_subscription(call: Call) -> Answer:
     subscription_id = call.path["subscription_id"]
     return Answer(await subscriptions.set_enabled(call.platform, call.caller, subscription_id, enabled=True))
+
+
+async def _bind_subscription(call: Call) -> Answer:
+    subscription_id, wanted = call.path["subscription_id"], call.request.binding()
+    return Answer(await subscriptions.bind(call.platform, call.caller, subscription_id, wanted, force=False))
+
+
+async def _rebind_subscription(call: Call) -> Answer:
+    subscription_id, wanted = call.path["subscription_id"], call.request.binding()
+    return Answer(await subscriptions.bind(call.platform, call.caller, subscription_id, wanted, force=True))
 
 
 async def _list_deliveries(call: Call) -> Answer:
@@ -184,6 +195,28 @@ ENDPOINTS: Final = (
         summary="Read the current state of a subscription.",
         permission=Permission.EVENTS_READ,
         handler=_get_subscription,
+        response=Subscription,
+        errors=_HIDDEN,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/bind",
+        name="bindSubscription",
+        summary="Bind a subscription to a receiver, unless it has another. Return the binding that holds.",
+        permission=Permission.EVENTS_CONSUME,
+        handler=_bind_subscription,
+        request=BindSubscription,
+        response=Subscription,
+        errors=_HIDDEN,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/rebind",
+        name="rebindSubscription",
+        summary="Bind a subscription to a receiver, also if it has another.",
+        permission=Permission.EVENTS_MANAGE,
+        handler=_rebind_subscription,
+        request=BindSubscription,
         response=Subscription,
         errors=_HIDDEN,
     ),

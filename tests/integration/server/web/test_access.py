@@ -71,6 +71,7 @@ class Asked(NamedTuple):
     body: Callable[[Ids], object] = lambda _: None
 
 
+BINDING: Final = {"name": "shop", "database_id": "1" * 32, "location": "2" * 32, "handler": True}
 KEY: Final = "one-key-for-everybody"
 
 
@@ -98,6 +99,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "createSubscription": Asked(body=lambda ids: {"queue_id": ids.queue_id, "event_types": ["task.failed"]}),
     "listSubscriptions": Asked(),
     "getSubscription": Asked(),
+    "bindSubscription": Asked(body=lambda _: BINDING),
+    "rebindSubscription": Asked(body=lambda _: BINDING),
     "pauseSubscription": Asked(),
     "resumeSubscription": Asked(),
     "listDeliveries": Asked(),
