@@ -109,10 +109,10 @@ _WAIT: Final = Query(
 )
 _LIST: Final = (
     Query(
-        "key",
-        "Only the task with this operation key and its manual retries, oldest first. Without it, `state` is required.",
-        {"type": "string", "pattern": "^[!-~]+$", "maxLength": 128},
-        lambda text: parse_key(text, "key"),
+        name="key",
+        description="The task with this operation key and its retries, oldest first. Without it, `state` is required.",
+        schema={"type": "string", "pattern": "^[!-~]+$", "maxLength": 128},
+        parse=lambda text: parse_key(text, "key"),
     ),
     Query(
         name="state",
