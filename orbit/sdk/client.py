@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from types import TracebackType
 from typing import Self
 
@@ -12,6 +13,7 @@ from msgspec import UNSET, Raw
 from orbit import tracing
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
+from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     BindSubscription,
     CreateSubscription,
@@ -33,7 +35,7 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
-from orbit.protocol.json.values import new_id, parse_id
+from orbit.protocol.json.values import format_time, new_id, parse_id
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
@@ -318,6 +320,25 @@ class OrbitClient:
         path = f"{_subscription(subscription_id)}/deliveries"
         query = {} if state is None else {"state": state.value}
         return await self._http.call("GET", path, DeliveryPage, query=query | _page(after, limit))
+
+    async def list_replay(
+        self,
+        subscription_id: str,
+        *,
+        source: ReplaySource = ReplaySource.ACKNOWLEDGED,
+        since: datetime | None = None,
+        task_id: str | None = None,
+        after: str | None = None,
+    ) -> ReplayPage:
+        """Return one page of the ids of events that `read_events` can read, oldest first. Safe to repeat."""
+        given = {"source": source, "since": since and format_time(since), "task_id": task_id, "after": after}
+        query = {name: str(value) for name, value in given.items() if value is not None}
+        return await self._http.call("GET", f"{_subscription(subscription_id)}/events", ReplayPage, query=query)
+
+    async def read_events(self, subscription_id: str, event_ids: Iterable[str]) -> EventTexts:
+        """Return the frozen texts of as many of the first events as fit into one answer. Safe to repeat."""
+        path = f"{_subscription(subscription_id)}/events/read"
+        return await self._http.call("POST", path, EventTexts, body=ReadEvents(event_ids=list(event_ids)))
 
     async def grant(self, operation_key: str, delivery_id: str, /, attempts: int) -> DeliveryRecord:
         """Give a delivery more attempts, in any state. Safe to repeat with the same key and number."""

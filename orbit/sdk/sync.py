@@ -196,6 +196,8 @@ class OrbitClient:
     pause_subscription = _blocking(_Client.pause_subscription)
     resume_subscription = _blocking(_Client.resume_subscription)
     list_subscriptions = _blocking(_Client.list_subscriptions)
+    list_replay = _blocking(_Client.list_replay)
+    read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
     grant = _blocking(_Client.grant)
     discard_delivery = _blocking(_Client.discard_delivery)

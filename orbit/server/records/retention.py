@@ -74,6 +74,13 @@ _REMOVABLE: Final = select(_T.task_id).where(_T.task_id.in_(_TASK_IDS), ~_UNDELI
 REMOVABLE: Final = compile_statement(_REMOVABLE)
 """Those of some tasks whose events are all acknowledged or discarded. A finished task never changes again."""
 LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(of=tasks, skip_locked=True))
+NOTE_REMOVAL: Final = Statement(
+    "INSERT INTO queue_removals (queue_id, removed_until)"
+    " SELECT %s, newest FROM (SELECT MAX(updated_at) AS newest FROM tasks WHERE task_id IN (%s)) AS removed"
+    " ON DUPLICATE KEY UPDATE removed_until = GREATEST(removed_until, newest)",
+    ("queue_id", "task_ids"),
+)
+"""Record how far retention has come, so that a replay can say what it lacks."""
 
 EVENTS: Final = compile_statement(select(events.c.event_id).where(events.c.task_id.in_(_TASK_IDS)))
 ATTEMPTS: Final = compile_statement(select(attempts.c.attempt_id).where(attempts.c.task_id.in_(_TASK_IDS)))

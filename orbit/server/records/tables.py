@@ -354,6 +354,14 @@ queue_starts: Final = Table(
     Column("starts", INTEGER(unsigned=True), nullable=False),
     **_TABLE,
 )
+queue_removals: Final = Table(
+    # When the newest task that retention has removed was finished. Not in `queues`, whose rows every ledger locks.
+    "queue_removals",
+    metadata,
+    _id("queue_id", primary_key=True),
+    _time("removed_until"),
+    **_TABLE,
+)
 audit: Final = Table(
     "audit",
     metadata,

@@ -76,6 +76,7 @@ class Retention:
             found = _column(await tx.fetch(sql.LOCK_REMOVABLE, {"task_ids": task_ids}))
             if not found:
                 return {}
+            await tx.execute(sql.NOTE_REMOVAL, {"queue_id": queue_id, "task_ids": found})
             event_ids = _column(await tx.fetch(sql.EVENTS, {"task_ids": found}))
             rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
             delivered = await tx.fetch(sql.DELIVERIES, {"queue_id": queue_id, "event_ids": event_ids})

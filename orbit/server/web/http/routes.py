@@ -32,6 +32,7 @@ from orbit.server.services.events import administration, subscriptions
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
+from orbit.server.web.http.replay import REPLAY
 from orbit.server.web.http.tasks import TASKS
 
 _HIDDEN: Final = frozenset({ErrorCode.NOT_FOUND})
@@ -276,5 +277,6 @@ ENDPOINTS: Final = (
         response=DeliveryRecord,
         errors=_HIDDEN | {ErrorCode.STATE_CONFLICT},
     ),
+    *REPLAY,
 )
 """All operations of the interface."""

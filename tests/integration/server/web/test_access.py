@@ -104,6 +104,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "pauseSubscription": Asked(),
     "resumeSubscription": Asked(),
     "listDeliveries": Asked(),
+    "listReplay": Asked(),
+    "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
     "grantAttempts": Asked(body=lambda _: {"attempts": 1}),
     "discardDelivery": Asked(delivery="expired"),
 }

@@ -1,0 +1,58 @@
+"""Requests and responses for reading a subscription's frozen events again: first their ids, then the wanted texts."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from orbit.protocol.http.tasks import Id, Page, Time
+
+READ_MAX: Final = 1000
+
+
+class ReplaySource(StrEnum):
+    """Which events are listed. No source has those whose delivery was discarded."""
+
+    ACKNOWLEDGED = "acknowledged"
+    SUBSCRIBED = "subscribed"
+    """All since the subscription was created, acknowledged or not."""
+    EARLIER = "earlier"
+    """Those of the application's own tasks from before the subscription. This needs tasks:read."""
+
+
+class ReplayEntry(Struct, frozen=True, gc=False, kw_only=True):
+    """An event without its text. One from before the subscription has no delivery."""
+
+    event_id: Id
+    occurred_at: Time
+    delivery_id: Id | UnsetType = UNSET
+
+
+class ReplayPage(Page, frozen=True, kw_only=True):
+    """GET /v1/subscriptions/{subscription_id}/events. A page can be empty although more follow.
+
+    `examined` counts the deliveries or tasks behind this page. The first page has their `total`, which stops at a
+    limit. Retention has removed tasks that finished up to `removed_until`.
+    """
+
+    entries: list[ReplayEntry]
+    examined: int
+    total: int | UnsetType = UNSET
+    removed_until: Time | UnsetType = UNSET
+
+
+class ReadEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /v1/subscriptions/{subscription_id}/events/read."""
+
+    event_ids: Annotated[list[Id], Meta(min_length=1, max_length=READ_MAX)]
+
+
+class EventTexts(Struct, frozen=True, kw_only=True):
+    """The texts for the first ids, as many as fit and at least one. Null: there is no such event for this caller."""
+
+    texts: list[str | None]
+
+    def __repr__(self) -> str:
+        return f"EventTexts({len(self.texts)})"

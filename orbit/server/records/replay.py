@@ -1,0 +1,85 @@
+"""The SQL to read frozen events again. Nothing is ordered by id alone, because old ids are random.
+
+Each list merges ranges of an index that deliveries and tasks need anyway, so writing an event costs nothing more.
+"""
+# ruff: noqa: S608 - only constants are put into the texts
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit.mysql.statement import Statement
+from orbit.protocol.http.replay import ReplaySource
+from orbit.protocol.http.tasks import TaskState
+
+COUNT_MAX: Final = 500_000
+
+_RANGES: Final = {
+    ReplaySource.ACKNOWLEDGED: ((0, "ACKED"),),
+    ReplaySource.SUBSCRIBED: ((0, "ACKED"), (0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED")),
+}
+_DELIVERIES: Final = "deliveries FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
+_TASKS: Final = "tasks FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s"
+_EVENTS: Final = (
+    "events AS e FORCE INDEX ({}) LEFT JOIN deliveries AS d FORCE INDEX (uq_deliveries_event)"
+    " ON d.subscription_id = %s AND d.event_id = e.event_id"
+)
+_VISIBLE: Final = (
+    "e.queue_id = %s AND IF(d.state IS NULL, e.event_type IN (%s)"
+    " AND (SELECT t.application_id FROM tasks AS t WHERE t.task_id = e.task_id) = %s, d.state <> 'DISCARDED')"
+)
+_VIEWER: Final = ("subscription_id", "queue_id", "event_types", "application_id")
+
+
+def _deliveries(ranges: tuple[tuple[int, str], ...]) -> Statement:
+    merged = " UNION ALL ".join(
+        f"(SELECT delivery_no, delivery_id, event_id FROM {_DELIVERIES} AND in_window = {window} AND state = '{state}'"
+        " AND delivery_no > %s ORDER BY subscription_id, in_window, state, delivery_no LIMIT %s)"
+        for window, state in ranges
+    )
+    return Statement(
+        f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.delivery_no FROM ({merged}) AS d"
+        " STRAIGHT_JOIN events AS e ON e.event_id = d.event_id ORDER BY d.delivery_no LIMIT %s",
+        (*("subscription_id", "number", "page") * len(ranges), "page"),
+    )
+
+
+DELIVERIES: Final = {source: _deliveries(ranges) for source, ranges in _RANGES.items()}
+"""A page of deliveries in the order of their creation, which for one task is that of its versions."""
+TASKS: Final = Statement(
+    " UNION ALL ".join(
+        f"(SELECT updated_at, task_id FROM {_TASKS} AND state = '{state}'"
+        " AND (updated_at > %s OR (updated_at = %s AND task_id > %s))"
+        " ORDER BY queue_id, application_id, state, updated_at, task_id LIMIT %s)"
+        for state in TaskState
+    )
+    + " ORDER BY updated_at, task_id LIMIT %s",
+    (*("queue_id", "application_id", "time", "time", "task_id", "page") * len(TaskState), "page"),
+)
+"""A page of tasks by their last change. A task that changes meanwhile moves to the end, so it is not skipped."""
+COUNT_DELIVERIES: Final = Statement(
+    f"SELECT COUNT(*) FROM (SELECT 1 FROM {_DELIVERIES} LIMIT {COUNT_MAX}) AS counted", ("subscription_id",)
+)
+_STATES: Final = ", ".join(f"'{state}'" for state in TaskState)
+COUNT_TASKS: Final = Statement(
+    f"SELECT COUNT(*) FROM (SELECT 1 FROM {_TASKS} AND state IN ({_STATES}) AND updated_at >= %s"
+    f" LIMIT {COUNT_MAX}) AS counted",
+    ("queue_id", "application_id", "time"),
+)
+OF_TASKS: Final = Statement(
+    f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.state, e.task_id FROM {_EVENTS.format('uq_events_version')}"
+    f" WHERE {_VISIBLE} AND e.task_id IN (%s) ORDER BY e.task_id, e.task_version LIMIT %s",
+    (*_VIEWER, "task_ids", "most"),
+)
+SIZES: Final = Statement(
+    f"SELECT e.event_id, LENGTH(e.event) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE} AND e.event_id IN (%s)",
+    (*_VIEWER, "event_ids"),
+)
+TEXTS: Final = Statement("SELECT event_id, event FROM events WHERE event_id IN (%s)", ("event_ids",))
+REMOVED_UNTIL: Final = Statement(
+    "SELECT COALESCE(r.removed_until, IF(q.created_at < UTC_TIMESTAMP(6) - INTERVAL q.retention_days DAY,"
+    " UTC_TIMESTAMP(6) - INTERVAL q.retention_days DAY, NULL))"
+    " FROM queues AS q LEFT JOIN queue_removals AS r USING (queue_id) WHERE q.queue_id = %s",
+    ("queue_id",),
+)
+"""How far retention has come. Releases before 0.2.0 left no record, so without one the queue's setting tells."""

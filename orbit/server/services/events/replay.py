@@ -1,0 +1,154 @@
+"""Read the frozen events of a subscription again. This changes no delivery.
+
+A caller sees nothing that it could not get in another way: the subscription's own events, and with tasks:read the
+earlier ones of its application's tasks.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from msgspec import UNSET
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
+from orbit.protocol.json.values import format_time, parse_counter, parse_id, parse_time
+from orbit.server.records import replay as sql
+from orbit.server.services.access import Permission, require
+from orbit.server.services.events.subscriptions import load
+
+if TYPE_CHECKING:
+    from orbit.mysql.statement import Statement
+    from orbit.mysql.transaction import Transaction
+    from orbit.server.platform import Platform
+    from orbit.server.services.access import Caller
+
+PAGE: Final = 1000
+ENTRIES_MAX: Final = 10_000
+"""More than one task can have, and few enough for one answer."""
+_LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
+
+
+class Wanted(NamedTuple):
+    """The query of a list. `since` is in UTC, without a time zone."""
+
+    source: ReplaySource = ReplaySource.ACKNOWLEDGED
+    since: datetime = _LONG_AGO
+    task_id: str | None = None
+    after: str | None = None
+
+
+class _Found(NamedTuple):
+    rows: list[tuple[Any, ...]]
+    examined: int
+    next: str | None = None
+    total: int | None = None
+
+
+class _Reader(NamedTuple):
+    tx: Transaction
+    viewer: dict[str, Any]
+
+    async def fetch(self, statement: Statement, **given: Any) -> list[tuple[Any, ...]]:
+        values = self.viewer | given
+        return await self.tx.fetch(statement, {name: values[name] for name in statement.names})
+
+
+async def list_page(platform: Platform, caller: Caller, subscription_id: str, wanted: Wanted) -> ReplayPage:
+    """List events, those of each task in the order of versions. Raises ApiError and InvalidValue. Safe to cancel."""
+    if wanted.source is ReplaySource.EARLIER:
+        require(caller, Permission.TASKS_READ)
+    find = _of_task if wanted.task_id else _earlier if wanted.source is ReplaySource.EARLIER else _delivered
+
+    async def work(tx: Transaction) -> ReplayPage:
+        reader = await _reader(tx, caller, subscription_id)
+        found = await find(reader, wanted)
+        ((removed_until,),) = await reader.fetch(sql.REMOVED_UNTIL)
+        return ReplayPage(
+            entries=[
+                ReplayEntry(event_id=event_id, occurred_at=format_time(at), delivery_id=delivery_id or UNSET)
+                for event_id, at, delivery_id, *_ in found.rows
+                if at >= wanted.since
+            ],
+            examined=found.examined,
+            next=found.next or UNSET,
+            total=UNSET if found.total is None else found.total,
+            removed_until=UNSET if removed_until is None else format_time(removed_until),
+        )
+
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+
+
+async def read(platform: Platform, caller: Caller, subscription_id: str, event_ids: list[str]) -> EventTexts:
+    """Read as many of the first events as fit into one answer. Raises ApiError. Safe to cancel."""
+
+    async def work(tx: Transaction) -> EventTexts:
+        reader = await _reader(tx, caller, subscription_id)
+        sizes: dict[str, int] = dict(await reader.fetch(sql.SIZES, event_ids=event_ids))
+        fitting: list[str] = []
+        left = platform.limits.batch_read_bytes
+        for event_id in event_ids:
+            left -= sizes.get(event_id, 0)
+            if fitting and left < 0:
+                break
+            fitting.append(event_id)
+        visible = [one for one in fitting if one in sizes]
+        texts: dict[str, str] = dict(await reader.fetch(sql.TEXTS, event_ids=visible)) if visible else {}
+        return EventTexts(texts=[texts.get(one) for one in fitting])
+
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+
+
+async def _reader(tx: Transaction, caller: Caller, subscription_id: str) -> _Reader:
+    subscription = await load(tx, caller, subscription_id)
+    viewer = {
+        "subscription_id": subscription_id,
+        "queue_id": caller.queue_id,
+        "event_types": [one.value for one in subscription.event_types],
+        # No task's application equals NULL.
+        "application_id": caller.application_id if Permission.TASKS_READ.value in caller.permissions else None,
+    }
+    return _Reader(tx, viewer)
+
+
+async def _delivered(reader: _Reader, wanted: Wanted) -> _Found:
+    number = 0 if wanted.after is None else parse_counter(wanted.after, "after")
+    rows = await reader.fetch(sql.DELIVERIES[wanted.source], number=number, page=PAGE)
+    total = None if number else (await reader.fetch(sql.COUNT_DELIVERIES))[0][0]
+    return _Found(rows, len(rows), str(rows[-1][3]) if len(rows) == PAGE else None, total)
+
+
+async def _earlier(reader: _Reader, wanted: Wanted) -> _Found:
+    time, task_id = (wanted.since, "") if wanted.after is None else _place(wanted.after)
+    time = max(time, _LONG_AGO)
+    total = None if task_id else (await reader.fetch(sql.COUNT_TASKS, time=time))[0][0]
+    tasks = await reader.fetch(sql.TASKS, time=time, task_id=task_id, page=PAGE)
+    if not tasks:
+        return _Found([], 0, total=total)
+    more = len(tasks) == PAGE
+    while True:
+        order = {task[1]: number for number, task in enumerate(tasks)}
+        rows = await reader.fetch(sql.OF_TASKS, task_ids=list(order), most=ENTRIES_MAX)
+        if len(rows) < ENTRIES_MAX or len(tasks) == 1:
+            break
+        tasks, more = tasks[: len(tasks) // 2], True
+    rows = sorted((row for row in rows if row[2] is None), key=lambda row: order[row[4]])
+    return _Found(rows, len(tasks), f"{format_time(tasks[-1][0])}_{tasks[-1][1]}" if more else None, total)
+
+
+async def _of_task(reader: _Reader, wanted: Wanted) -> _Found:
+    rows = await reader.fetch(sql.OF_TASKS, task_ids=[wanted.task_id], most=ENTRIES_MAX)
+    if wanted.source is ReplaySource.ACKNOWLEDGED:
+        rows = [row for row in rows if row[3] == "ACKED"]
+    else:
+        rows = [row for row in rows if (row[2] is None) == (wanted.source is ReplaySource.EARLIER)]
+    return _Found(rows, len(rows), total=len(rows))
+
+
+def _place(after: str) -> tuple[datetime, str]:
+    time, _, task_id = after.partition("_")
+    try:
+        return parse_time(time, "after").replace(tzinfo=None), parse_id(task_id, "after")
+    except InvalidValue:
+        raise InvalidValue("after", "must be the `next` of a page of this source") from None
