@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
@@ -125,6 +125,16 @@ async def bind(
         if bound is None:
             _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
     return request.binding()
+
+
+async def admit(bound: Binding, settings: Settings, transaction: Transaction) -> None:
+    """Raise NotCommitted, which pauses a running receiver, if its DSN now leads to another database.
+
+    This writes no missing id, because a restore may be about to insert it.
+    """
+    if not (await identify(transaction, settings)).matches(bound):
+        reason = "this is not the database to which the subscription is bound"
+        raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
 
 
 async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> Binding | None:

@@ -21,6 +21,7 @@ from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
 from orbit.terminal.options import AddressOption
+from receiver.commands.bind import bind
 from receiver.commands.doctor import doctor
 from receiver.commands.migrate import migrate
 from receiver.commands.prune import prune
@@ -74,6 +75,7 @@ def main() -> None:
     """
 
 
+main.add_command(bind)
 main.add_command(completion)
 main.add_command(doctor)
 main.add_command(migrate)

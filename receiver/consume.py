@@ -6,7 +6,7 @@ import asyncio
 import random
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
@@ -16,6 +16,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
 from orbit.sdk.usercode.functions import called
+from receiver.binding import admit, bind
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
@@ -30,7 +31,7 @@ from receiver.startup import check_handler_tables, database_checks
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine
     from contextlib import AbstractAsyncContextManager
     from typing import Never, TypeAlias
 
@@ -53,6 +54,8 @@ NOT_AVAILABLE: Final = frozenset({502, 503, 504})
 """With these statuses, Orbit or a proxy in front of it says that Orbit is not available now."""
 RETRY_AFTER_MOST_S: Final = 60.0
 
+T = TypeVar("T")
+
 _log: Final = get_logger(__name__)
 
 
@@ -74,9 +77,9 @@ async def consume(
     With `http`, answer requests for metrics and health there. With `page`, serve the page for people. `started` is
     called when all checks have passed.
 
-    Raises CannotListen, SubscriptionRefused, DatabaseRefused, OrbitError or NotCommitted before it takes any
-    deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the platform or the
-    database, it waits.
+    Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, OrbitError or DatabaseError before it
+    takes any deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the
+    platform or the database, it waits.
     """
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(OrbitClient(settings.url, settings.credentials))
@@ -116,7 +119,7 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        if not await shutdown.unless(_check_both(client, settings, probe)):
+        if not await shutdown.unless(_check_both(client, settings, probe, lanes)):
             _log.info("stopped before any delivery was taken")
             return
         _log.info(
@@ -175,12 +178,12 @@ def _probe(settings: ConsumeSettings, lanes: LanePool, stack: AsyncExitStack) ->
     return lane, Store(lane, **arguments(settings))
 
 
-async def _reach_orbit(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
-    """Call `find_subscription`. While Orbit or a proxy answers that Orbit is not available, try again."""
+async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
+    """Make a call that is safe to repeat. While Orbit or a proxy answers that Orbit is not available, try again."""
     failures = 0
     while True:
         try:
-            return await find_subscription(client, settings)
+            return await call()
         except (HTTPError, InvalidResponse) as error:
             if error.status not in NOT_AVAILABLE:
                 raise
@@ -192,12 +195,17 @@ async def _reach_orbit(client: OrbitClient, settings: ConsumeSettings) -> Subscr
         await asyncio.sleep(delay_s)
 
 
-async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: tuple[Lane, Store]) -> None:
-    await _reach_orbit(client, settings)
+async def _check_both(
+    client: OrbitClient, settings: ConsumeSettings, probe: tuple[Lane, Store], lanes: LanePool
+) -> None:
+    subscription = await _reach_orbit(partial(find_subscription, client, settings))
     for check in database_checks(*probe).values():
         await check()
     if settings.handler is not None:
         await check_handler_tables(probe[0])
+    if binding := await _reach_orbit(partial(bind, client, probe[0], settings, subscription)):
+        # A lane connects again without an outage, so each connection is checked.
+        lanes.hosts.admit = partial(admit, binding, settings)
     if names := await probe[1].other_names():
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))

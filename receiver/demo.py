@@ -26,6 +26,7 @@ from orbit.sdk import (
     TaskState,
     new_operation_key,
 )
+from receiver.binding import read_database
 from receiver.inbox.outcome import Applied, EventRefused
 from receiver.inbox.settle import Undecided, settle
 from receiver.inbox.statements import SELECT_VIEW
@@ -95,6 +96,12 @@ class Demo:
         s. Everything stays for inspection.
         """
         await check_at_start(self._lane)
+        # Its subscription is its own, so only the database can object.
+        if (await read_database(self._lane, self._settings)).handler:
+            raise DemoFailed(
+                f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"
+                " give the demo a queue that nobody else uses"
+            )
         subscription_id = await self.subscribe()
         self._task_id = await self.submit_and_cancel()
         counts = await self._consume(subscription_id)

@@ -10,6 +10,7 @@ from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
+from receiver.binding import BindingRefused
 from receiver.consume import SubscriptionRefused
 from receiver.demo import DemoFailed
 from receiver.inbox.look import TooLarge
@@ -28,6 +29,7 @@ EXPECTED: Final = (
     MigrationRefused,
     PruneRefused,
     ReprocessRefused,
+    BindingRefused,
     DatabaseRefused,
     SubscriptionRefused,
     SettingsError,

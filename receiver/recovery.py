@@ -29,6 +29,7 @@ async def recover(outage: Outage, consumer: EventConsumer, store: Store, probe: 
 
 async def _check_again(probe: tuple[Lane, Store], outage: Outage) -> None:
     lane, store = probe
+    lane.admit_again()  # another database's dump may have been loaded meanwhile
     await check_again(lane)
     await store.rehearse()
     if not await store.prove_commit() and outage.in_doubt is not None:

@@ -92,6 +92,7 @@ class Lane:
         self._only_reads = only_reads
         self._time_zone = dsn.time_zone
         self._connection: Connection | None = None
+        self._admitted = False
         self._generation = 0
         self._opened_at = 0.0
         self._used_at = 0.0
@@ -176,6 +177,10 @@ class Lane:
         self._closed = True
         await self._leave()
 
+    def admit_again(self) -> None:
+        """Let `Hosts.admit` look at the present connection once more before its next use."""
+        self._admitted = False
+
     def discard(self) -> None:
         """Close the connection permanently and at once, without waiting."""
         self._closed = True
@@ -210,6 +215,7 @@ class Lane:
         if self._connection is None:
             self._connection = await self._dialer.dial(deadline)
             self._generation = self._hosts.generation
+            self._admitted = False
             self._opened_at = now
             self.tally.opened += 1
         return self._connection
@@ -217,7 +223,18 @@ class Lane:
     async def _begin(self, deadline: float) -> Transaction:
         connection = await self._ready(deadline)
         self.stage = Stage.WORKING
-        return Transaction(connection, self._times, autocommit=self._only_reads, time_zone=self._time_zone)
+        transaction = Transaction(connection, self._times, autocommit=self._only_reads, time_zone=self._time_zone)
+        if self._admitted or self._hosts.admit is None:
+            return transaction
+        try:
+            await self._perform(transaction, self._hosts.admit, deadline)
+        except NotCommitted:
+            # The next connection may reach the right server again.
+            self._drop()
+            raise
+        await self._roll_back(transaction)
+        self._admitted = True
+        return await self._begin(deadline)
 
     async def _perform(
         self, transaction: Transaction, work: Callable[[Transaction], Awaitable[T]], deadline: float

@@ -90,7 +90,13 @@ def too_much(grants: Iterable[str], database: str) -> list[str]:
         grant = _GRANT.match(line)
         if grant is None or not _covers(grant["database"], database):
             continue
-        if grant["table"] in {"*", "`receiver_inbox`", "`receiver_task_views`", "`receiver_quarantine`"}:
+        if grant["table"] in {
+            "*",
+            "`receiver_inbox`",
+            "`receiver_task_views`",
+            "`receiver_quarantine`",
+            "`receiver_state`",
+        }:
             given = {one.strip() for one in grant["privileges"].split(",")}
             found |= set(TOO_MUCH) if "ALL PRIVILEGES" in given else given & {*TOO_MUCH}
     return [one for one in TOO_MUCH if one in found]

@@ -17,6 +17,7 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
 from orbit.terminal.printer import json_option
+from receiver.binding import UNNOTICED, BindingRefused, check_binding
 from receiver.checks import advice
 from receiver.commands.run import EXPECTED, FAILURE, print_lines, run, sentence
 from receiver.consume import find_subscription
@@ -97,14 +98,17 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     for problem in problems:
         yield Check(state=State.FAILED, check="settings", detail=problem, advice=advice.for_variable(problem))
     settings = None if problems else load_consume(variables)
+    subscribed = False
     if settings is not None:
         yield Check(state=State.OK, check="settings")
-        yield await _subscription(settings)
+        subscription = await _subscription(settings)
+        subscribed = subscription.state is not State.FAILED
+        yield subscription
     try:
         dsn = load_dsn(variables)
     except WRONG:
         return
-    async for check in _database(dsn, settings):
+    async for check in _database(dsn, settings, subscribed=subscribed):
         yield check
 
 
@@ -121,7 +125,7 @@ async def _subscription(settings: ConsumeSettings) -> Check:
     return Check(state=State.OK, check=name)
 
 
-async def _database(dsn: DSN, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
+async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
     if (reason := exposure(dsn)) is not None:
         yield Check(state=State.WARNING, check="encryption", detail=reason, advice="use TLS with ssl_ca")
     lane = Lane(dsn, name="receiver-doctor")
@@ -144,11 +148,29 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None) -> AsyncIterator
                 yield Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
+        if settings is not None and subscribed:
+            yield await _binding(lane, settings)
         if settings is not None and settings.handler is not None:
             async for found in _handler(lane):
                 yield found
     finally:
         await lane.close()
+
+
+async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
+    name = "binding"
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            database = await check_binding(client, lane, settings)
+    except BindingRefused as error:
+        detail, _, todo = str(error).rpartition("; ")
+        return Check(state=State.FAILED, check=name, detail=detail, advice=todo)
+    except EXPECTED as error:
+        return Check(state=State.FAILED, check=name, detail=sentence(error))
+    if database.unusable is not None:
+        detail = f"{UNNOTICED}, because {database.unusable}"
+        return Check(state=State.WARNING, check=name, detail=detail, advice=MIGRATE)
+    return Check(state=State.OK, check=name)
 
 
 async def _handler(lane: Lane) -> AsyncIterator[Check]:

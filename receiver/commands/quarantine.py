@@ -13,14 +13,15 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, new_operation_key
+from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, TransportError, new_operation_key
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
+from receiver.binding import check_binding
 from receiver.commands.looking import looking
 from receiver.commands.run import FAILURE, fail, print_lines, read_settings, run, say
 from receiver.commands.show import IdArgument
-from receiver.consume import arguments, scope
+from receiver.consume import NOT_AVAILABLE, arguments, scope
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed
 from receiver.inbox.settle import Undecided
@@ -123,6 +124,7 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> No
         done = failed = 0
         lane = Lane(settings.dsn, name="receiver-retry")
         try:
+            await _check_binding(lane, settings)
             store = Store(lane, **arguments(settings))
             async with _opened(settings) as rows:
                 for delivery_id in await _chosen(rows, delivery_ids):
@@ -248,6 +250,17 @@ async def _opened(settings: Settings) -> AsyncIterator[Quarantine]:
         yield Quarantine(lane, **scope(settings))
     finally:
         await lane.close()
+
+
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            await check_binding(client, lane, settings)
+    except (TransportError, HTTPError) as error:
+        if isinstance(error, HTTPError) and error.status not in NOT_AVAILABLE:
+            raise
+        # A repair must not wait for Orbit. The events were delivered to this name and database, which has them.
+        await check_binding(None, lane, settings)
 
 
 async def _settled(change: Coroutine[Any, Any, object]) -> bool:

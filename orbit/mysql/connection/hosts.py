@@ -13,10 +13,10 @@ and read there what is no longer true.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
 LOOK_S: Final = 1.0
 """While no COMMIT is confirmed, one lane looks for another primary in each such time."""
@@ -37,6 +37,8 @@ class Hosts:
     def __init__(self, addresses: Sequence[tuple[str, int]], *, longest_use_s: float = LONGEST_USE_S) -> None:
         self.addresses = tuple(addresses)
         self._longest_use_s = longest_use_s
+        self.admit: Callable[[Any], Awaitable[None]] | None = None
+        """Gets a transaction on each connection before a lane uses it, and raises NotCommitted to refuse it."""
         self.generation = 0
         """Connections of an older generation must not be used any more."""
         self._first = 0

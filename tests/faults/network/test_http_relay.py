@@ -101,7 +101,15 @@ OPERATIONS: Final[dict[str, Callable[[Scene, str], Awaitable[Any]]]] = {
     "pause_subscription": lambda on, _: on.client.pause_subscription(on.subscription_id),
     "grant": lambda on, key: on.client.grant(key, on.delivery_id, 3),
 }
-REPEATABLE: Final = {"resume_subscription", "pause_queue", "resume_queue", "set_queue_limits", "discard_delivery"}
+REPEATABLE: Final = {
+    "bind_subscription",
+    "rebind_subscription",
+    "resume_subscription",
+    "pause_queue",
+    "resume_queue",
+    "set_queue_limits",
+    "discard_delivery",
+}
 """These only set a state, so there is nothing to count."""
 
 

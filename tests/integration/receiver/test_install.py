@@ -45,10 +45,11 @@ def tables_of(dsn: DSN) -> set[str]:
     return {row[0] for row in rows(dsn, "SHOW TABLES")}
 
 
-ALL_TABLES = {"receiver_inbox", "receiver_task_views", "receiver_quarantine"}
+FURTHER = {"receiver_quarantine", "receiver_state"}
+ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 
 
-async def test_init_makes_two_tables_of_seventeen_commented_columns_and_a_third_without_foreign_keys(
+async def test_init_makes_two_tables_of_seventeen_commented_columns_and_further_ones_without_foreign_keys(
     receiver_dsns: ReceiverDSNs,
 ) -> None:
     assert await init(receiver_dsns.init) == 0
@@ -57,7 +58,7 @@ async def test_init_makes_two_tables_of_seventeen_commented_columns_and_a_third_
         receiver_dsns.admin,
         "SELECT TABLE_NAME, COLUMN_COMMENT FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()",
     )
-    assert sum(table != "receiver_quarantine" for table, _ in comments) == 17
+    assert sum(table not in FURTHER for table, _ in comments) == 17
     assert all(re.search(r"[\u4e00-\u9fff]{4}", comment) for _, comment in comments)
     assert len({comment for _, comment in comments}) == len(comments)
     assert rows(
@@ -72,7 +73,7 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
     columns = {(row[0], row[1]): row for row in rows(receiver_dsns.admin, COLUMNS)}
     for (table, name), row in columns.items():
         column_type, collation = row[5], row[7]
-        if table == "receiver_quarantine":
+        if table in FURTHER:
             assert collation in {None, "utf8mb4_0900_bin"}, name
         elif name in {"event", "result"}:
             assert column_type == "mediumtext", (table, name)

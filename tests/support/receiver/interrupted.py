@@ -39,7 +39,7 @@ def _index(version: int) -> Step:
     return Step(version, f"add the index test_{version}", Statement(statement), {})
 
 
-MORE = (*STEPS, _index(3), _index(4))
+MORE = (*STEPS, _index(4), _index(5))
 """More steps than the receiver has yet."""
 
 

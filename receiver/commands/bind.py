@@ -1,0 +1,56 @@
+"""`receiver bind`: give a subscription another name or database, or go on without a handler."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+import click
+from msgspec import UNSET
+
+from orbit.mysql.lane import Lane
+from orbit.runtime.logs import configure_logging
+from orbit.sdk import OrbitClient
+from orbit.terminal.examples import examples
+from receiver.binding import OLDER_NODE, rebind
+from receiver.commands.run import print_lines, read_settings, run, say
+from receiver.consume import find_subscription
+from receiver.settings import load_consume
+from receiver.startup import check_at_start
+
+if TYPE_CHECKING:
+    from orbit.sdk import Binding
+    from receiver.settings import ConsumeSettings
+
+
+@click.command(epilog=examples("receiver bind"))
+def bind() -> None:
+    """Bind the subscription to this name, database and handler.
+
+    The first `receiver consume` does this by itself. Run it to change RECEIVER_NAME or the database, or to go on
+    without RECEIVER_HANDLER. Stop the subscription's receivers first. Needs the permission events:manage.
+    """
+    configure_logging("WARNING")
+    run(_bind(read_settings(load_consume)))
+
+
+async def _bind(settings: ConsumeSettings) -> None:
+    async with AsyncExitStack() as stack:
+        client = await stack.enter_async_context(OrbitClient(settings.url, settings.credentials))
+        lane = Lane(settings.dsn, name="receiver-bind")
+        stack.push_async_callback(lane.close)
+        before = (await find_subscription(client, settings)).binding
+        await check_at_start(lane)
+        bound = await rebind(client, lane, settings)
+    if bound is None:
+        say(f"{OLDER_NODE}; the database has only recorded whether there is a handler")
+        return
+    print_lines(_line(bound))
+    if before is not UNSET and before != bound:
+        say(f"before: {_line(before)}")
+        if before.database_id != bound.database_id:
+            say("this is another inbox: an event that is delivered again or replayed reaches your handler again")
+
+
+def _line(binding: Binding) -> str:
+    return f"name={binding.name} database_id={binding.database_id} handler={str(binding.handler).lower()}"
