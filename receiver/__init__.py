@@ -6,6 +6,7 @@ upkeep/                      changes of tables that already have data
 consume, demo                pass deliveries from the SDK to `inbox.settle`
 outage                       when to pause, and when to try the database again
 settings, startup, install   the checks before the first event, and the creation of the tables
+binding                      the name, database and handler that a subscription belongs to
 page                         what a person sees in a browser
 service, testing             the receiver as a library, and the tests of handlers
 cli                          the commands
@@ -16,9 +17,10 @@ It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. No other p
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["Event", "Receiver", "Transaction", "include_name", "metadata"]
+__all__ = ["BindingRefused", "Event", "Receiver", "Transaction", "include_name", "metadata"]
 
 _MODULES = {
+    "BindingRefused": "receiver.binding",
     "Event": "orbit.protocol.events.event",
     "Receiver": "receiver.service",
     "Transaction": "receiver.handler",
@@ -28,6 +30,7 @@ _MODULES = {
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
+    from receiver.binding import BindingRefused
     from receiver.handler import Transaction
     from receiver.inbox.schema import include_name, metadata
     from receiver.service import Receiver
