@@ -52,6 +52,11 @@ _RECORDED: Final = Statement(
     f"SELECT event_id FROM receiver_inbox{_WHERE} AND event_id IN (%s)",  # noqa: S608
     (*_KEY, "event_ids"),
 )
+_ABOUT: Final = Statement(
+    "SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at')"  # noqa: S608
+    f" FROM receiver_inbox{_WHERE} AND event_id IN (%s) AND JSON_VALID(event)",
+    (*_KEY, "event_ids"),
+)
 _VIEWS: Final = Statement(
     f"SELECT {_VIEW} FROM receiver_task_views{_WHERE} AND task_id IN (%s)",  # noqa: S608
     (*_KEY, "task_ids"),
@@ -158,6 +163,13 @@ class Reader:
         if not event_ids:
             return set()
         return {row[0] for row in await self._fetch(_RECORDED, **scope._asdict(), event_ids=list(event_ids))}
+
+    async def about(self, scope: Scope, event_ids: Collection[str]) -> dict[str, tuple[str | None, str | None]]:
+        """Return `key` and `occurred_at` of stored events."""
+        if not event_ids:
+            return {}
+        rows = await self._fetch(_ABOUT, **scope._asdict(), event_ids=list(event_ids))
+        return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 
     def _wanted(self, chunk: list[Stored]) -> list[Stored]:
         if self._task_id is None:

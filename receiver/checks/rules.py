@@ -44,6 +44,10 @@ class Problem(StrEnum):
     """An event of the quarantine waits for a person. What is stored of its task may be wrong."""
     NOT_STORED = "not_stored"
     """Orbit does not deliver an event any more, but the inbox does not have it."""
+    VIEW_AHEAD = "view_ahead"
+    """Orbit does not have the event of a view, and its retention does not explain that."""
+    VIEW_DIFFERS = "view_differs"
+    """A view differs from Orbit's copy of its event."""
 
 
 REPAIRABLE: Final = frozenset(
@@ -148,6 +152,7 @@ class Fault(NamedTuple):
     stored: Stored | None = None
     view: View | None = None
     counted: int = 0
+    key: str | None = None
 
 
 _content: Final = msgspec.json.Decoder(Content)

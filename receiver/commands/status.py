@@ -24,7 +24,6 @@ from receiver.backlog import AGAIN, read_backlog
 from receiver.commands.looking import looking
 from receiver.commands.run import FAILURE, read_settings, run, say, sentence
 from receiver.consume import scope
-from receiver.inbox import state
 from receiver.inbox.look import TooLarge
 from receiver.inbox.outcome import Outcome
 from receiver.loss.check import LossCheck, NodeTooOld
@@ -205,7 +204,7 @@ async def _missing(settings: ConsumeSettings, problems: list[str]) -> dict[str, 
     try:
         async with OrbitClient(settings.url, settings.credentials) as client, asyncio.timeout(COMPARE_S):
             check = LossCheck(client, lane, scope(settings), settings.subscription_id)
-            missing = len(await check.missing(has_state=await state.usable(lane) is None))
+            missing = len(await check.missing())
     except NodeTooOld as error:
         return {"missing_unknown": str(error)}
     except TimeoutError:

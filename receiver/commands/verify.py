@@ -21,10 +21,8 @@ from receiver.checks.rules import Fault, Problem, Scope
 from receiver.commands.progress import clear_line, progress
 from receiver.commands.run import FAILURE, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
 from receiver.consume import find_subscription
-from receiver.consume import scope as receiver_scope
-from receiver.quarantine.rows import Quarantine, State
+from receiver.loss.check import LossCheck
 from receiver.settings import load_consume, load_dsn
-from receiver.startup import CALL_S, look_at_quarantine
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -39,6 +37,7 @@ class Finding(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     problem: str
     task_id: str | UnsetType = UNSET
+    key: str | UnsetType = UNSET
     event_id: str | UnsetType = UNSET
     delivery_id: str | UnsetType = UNSET
     detail: str
@@ -50,8 +49,8 @@ class Finding(Struct, frozen=True, kw_only=True, omit_defaults=True):
 @click.option(
     "--platform",
     is_flag=True,
-    help="Also find results that Orbit does not deliver any more, but that are not stored. This needs the same"
-    " settings as consume.",
+    help="Also find results that Orbit does not deliver any more, but that are not stored, and views that"
+    " disagree with Orbit. This needs the same settings as consume.",
 )
 @json_option
 @log_level_option
@@ -96,21 +95,13 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
         scope = Scope(settings.consumer_name, settings.credentials.queue_id)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
-            discarded = await _discarded(settings)
-            async for faults in compare(client, settings.subscription_id, reader, scope, discarded=discarded):
-                yield scope, faults
-
-
-async def _discarded(settings: ConsumeSettings) -> set[str]:
-    """Return the events of the quarantine that nobody needs."""
-    lane = Lane(settings.dsn, name="receiver-verify", only_reads=True)
-    try:
-        if await lane.read(look_at_quarantine, budget_s=CALL_S):
-            return set()
-        entries = await Quarantine(lane, **receiver_scope(settings)).entries()
-    finally:
-        await lane.close()
-    return {entry.event_id for entry in entries if entry.state is State.DISCARDED and entry.event_id is not None}
+            lane = Lane(settings.dsn, name="receiver-verify", only_reads=True)
+            check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
+            try:
+                async for faults in compare(client, settings.subscription_id, reader, scope, check):
+                    yield scope, faults
+            finally:
+                await lane.close()
 
 
 def _refused(one: Refused) -> Fault:
@@ -128,6 +119,7 @@ def _line(scope: Scope, fault: Fault, *, as_json: bool) -> str:
     finding = Finding(
         problem=fault.problem,
         task_id=fault.task_id or UNSET,
+        key=fault.key or UNSET,
         event_id=fault.event_id or UNSET,
         delivery_id=fault.delivery_id or UNSET,
         detail=fault.detail,

@@ -6,23 +6,29 @@ commits in the transaction that has seen those rows. If the database goes back, 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.acknowledged import Checkpoint
 from orbit.sdk import HTTPError
 from receiver.inbox import state
+from receiver.loss.frozen import frozen
+from receiver.upkeep.pruned import pruned_until
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.acknowledged import AcknowledgedPage
     from orbit.sdk import OrbitClient
+
+T = TypeVar("T")
 
 CALL_S: Final = 10.0
 
@@ -33,6 +39,17 @@ _JOINED: Final = (
 )
 _STORED: Final = Statement(f"SELECT COUNT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) {_JOINED}", _NAMES)
 _MISSING: Final = Statement(f"SELECT given.id {_JOINED} WHERE event_id IS NULL", _NAMES)
+_OF: Final = "WHERE consumer_name = %s AND queue_id = %s"
+_DISCARDED: Final = Statement(
+    f"SELECT event_id FROM receiver_quarantine {_OF} AND discarded_at IS NOT NULL AND event_id IN (%s)",  # noqa: S608 - constants
+    ("consumer_name", "queue_id", "event_ids"),
+)
+_IN_VIEWS: Final = Statement(
+    f"SELECT last_event_id FROM receiver_task_views {_OF} AND task_id IN (%s)",  # noqa: S608
+    ("consumer_name", "queue_id", "task_ids"),
+)
+_NO_TABLE: Final = frozenset({1142, 1146})
+"""The account may not use the table, or it does not exist."""
 
 
 class NodeTooOld(Exception):
@@ -62,19 +79,48 @@ class LossCheck:
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
 
-    async def missing(self, *, advance: bool = False, has_state: bool = True) -> list[str]:
+    async def missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
 
-        With `advance`, move the checkpoint, and leave all but one page of recent events to the next call. Without
-        `has_state`, begin with the first event. Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed.
+        With `advance`, move the checkpoint, and leave all but one page of recent events to the next call.
+        Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed.
         Safe to cancel and to repeat.
         """
         while True:
-            checked = await self._lanes.read(self._load, budget_s=CALL_S) if has_state else _Checked()
+            checked = await self._if_migrated(self._load) or _Checked()
             try:
                 return await self._since(checked, advance=advance)
             except _Moved:
                 continue
+
+    async def unwanted(self, event_ids: list[str]) -> set[str]:
+        """Return those of these events that a person has pruned or discarded. A replay leaves them out too."""
+        if not event_ids:
+            return set()
+        rows = await self._if_migrated(lambda tx: tx.fetch(_DISCARDED, {**self._scope, "event_ids": event_ids}))
+        found = {event_id for (event_id,) in rows or ()}
+        if until := await self._if_migrated(partial(pruned_until, scope=self._scope)):
+            async for event in frozen(self._client, self._subscription_id, event_ids):
+                if event.occurred_at <= until:
+                    found.add(event.event_id)
+        return found
+
+    async def in_views(self, event_ids: list[str]) -> bool:
+        """Return whether a view has one of these events."""
+        task_ids = [event.task_id async for event in frozen(self._client, self._subscription_id, event_ids)]
+        if not task_ids:
+            return False
+        given = {**self._scope, "task_ids": task_ids}
+        rows = await self._lanes.read(lambda tx: tx.fetch(_IN_VIEWS, given), budget_s=CALL_S)
+        return not {event_id for (event_id,) in rows}.isdisjoint(event_ids)
+
+    async def _if_migrated(self, work: Callable[[Transaction], Awaitable[T]]) -> T | None:
+        try:
+            return await self._lanes.read(work, budget_s=CALL_S)
+        except NotCommitted as error:
+            if error.errno not in _NO_TABLE:
+                raise
+            return None
 
     async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:
         place = checked.checkpoint
@@ -82,6 +128,9 @@ class LossCheck:
             page = await self._page(place)
             save = advance and place == checked.checkpoint and page.checkpoint != place
             missing, checked = await self._compare(checked, page, save=save)
+            if unwanted := await self.unwanted(missing):
+                page = msgspec.structs.replace(page, event_ids=[one for one in page.event_ids if one not in unwanted])
+                missing, checked = await self._compare(checked, page, save=save)
             if missing or page.next is msgspec.UNSET or (advance and page.recent):
                 return missing
             place = page.next

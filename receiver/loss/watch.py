@@ -79,17 +79,20 @@ class LossWatch:
         if not self._usable and (reason := await state.usable(self._lanes)):
             return f"{reason}; run: receiver migrate"
         self._usable = True
-        await self._look()
+        missing = await self._look()
         self._checked.set()
         clock = asyncio.get_running_loop().time
-        if self.missing and self._repair is not None and clock() >= self._retry_at and await self._at_rest():
+        if self.missing and self._repair is not None and clock() >= self._retry_at:
+            if not await self._at_rest(missing):
+                _log.warning("replay waits for a restore")
+                return None
             await self._repair()
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._look()
         return None
 
-    async def _look(self) -> None:
+    async def _look(self) -> list[str]:
         missing = await self._check.missing(advance=True)
         if missing and not self.missing:
             _log.error(
@@ -102,13 +105,19 @@ class LossWatch:
             _log.info("missing events are back")
             self._retry_at, self._retry_s = 0.0, EVERY_S
         self.missing = len(missing)
+        return missing
 
-    async def _at_rest(self) -> bool:
+    async def _at_rest(self, missing: list[str]) -> bool:
         """Return False while a dump is being restored, when some tables have gone back and others have not.
 
-        A restore keeps creating tables, or holds the newest one all the time while it fills it.
+        A restore keeps creating tables, or holds the newest one all the time while it fills it. If it has paused after
+        the inbox, the views still have the missing events.
         """
         before = await self._fetch(_TABLES)
+        times = {row[0]: row[1] for row in before}
+        inbox, views = times.get("receiver_inbox"), times.get("receiver_task_views")
+        if not inbox or not views or (inbox > views and await self._check.in_views(missing)):
+            return False
         latest = max(created for _, created in before if created)
         held = {name for name, created in before if created == latest}
         for _ in range(_SAMPLES):
