@@ -12,6 +12,7 @@ from msgspec import UNSET, Raw
 
 from orbit import tracing
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
@@ -339,6 +340,11 @@ class OrbitClient:
         """Return the frozen texts of as many of the first events as fit into one answer. Safe to repeat."""
         path = f"{_subscription(subscription_id)}/events/read"
         return await self._http.call("POST", path, EventTexts, body=ReadEvents(event_ids=list(event_ids)))
+
+    async def list_acknowledged(self, subscription_id: str, since: Checkpoint | None = None) -> AcknowledgedPage:
+        """Return one page of the events acknowledged `since` an earlier `checkpoint` or `next`. Safe to repeat."""
+        path = f"{_subscription(subscription_id)}/acknowledged"
+        return await self._http.call("POST", path, AcknowledgedPage, body=since or Checkpoint())
 
     async def grant(self, operation_key: str, delivery_id: str, /, attempts: int) -> DeliveryRecord:
         """Give a delivery more attempts, in any state. Safe to repeat with the same key and number."""

@@ -199,6 +199,7 @@ class OrbitClient:
     list_replay = _blocking(_Client.list_replay)
     read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
+    list_acknowledged = _blocking(_Client.list_acknowledged)
     grant = _blocking(_Client.grant)
     discard_delivery = _blocking(_Client.discard_delivery)
 

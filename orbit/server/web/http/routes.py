@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.tasks import (
     BindSubscription,
     CreateSubscription,
@@ -28,7 +29,7 @@ from orbit.protocol.http.tasks import (
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues
 from orbit.server.services.access import Permission
-from orbit.server.services.events import administration, subscriptions
+from orbit.server.services.events import acknowledged, administration, subscriptions
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
@@ -97,6 +98,10 @@ async def _list_deliveries(call: Call) -> Answer:
     if is_first_sdk(call.headers):
         page = replace(page, deliveries=[one for one in page.deliveries if one.state is not DeliveryState.DISCARDED])
     return Answer(page)
+
+
+async def _list_acknowledged(call: Call) -> Answer:
+    return Answer(await acknowledged.list_page(call.platform, call.caller, call.path["subscription_id"], call.request))
 
 
 def _parse_state(text: str) -> DeliveryState:
@@ -252,6 +257,17 @@ ENDPOINTS: Final = (
         handler=_list_deliveries,
         response=DeliveryPage,
         query=(_DELIVERY_STATE, *PAGING),
+        errors=_HIDDEN,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/acknowledged",
+        name="listAcknowledged",
+        summary="List the ids of the events that were acknowledged since a checkpoint.",
+        permission=Permission.EVENTS_READ,
+        handler=_list_acknowledged,
+        request=Checkpoint,
+        response=AcknowledgedPage,
         errors=_HIDDEN,
     ),
     Endpoint(

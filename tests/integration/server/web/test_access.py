@@ -106,6 +106,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listDeliveries": Asked(),
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
+    "listAcknowledged": Asked(body=lambda _: {}),
     "grantAttempts": Asked(body=lambda _: {"attempts": 1}),
     "discardDelivery": Asked(delivery="expired"),
 }
