@@ -27,6 +27,7 @@ from receiver.commands.migrate import migrate
 from receiver.commands.prune import prune
 from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
+from receiver.commands.replay import replay
 from receiver.commands.reprocess import reprocess
 from receiver.commands.run import (
     FAILURE,
@@ -81,6 +82,7 @@ main.add_command(doctor)
 main.add_command(migrate)
 main.add_command(prune)
 main.add_command(quarantine)
+main.add_command(replay)
 main.add_command(verify)
 main.add_command(rebuild_view)
 main.add_command(reprocess)

@@ -15,6 +15,7 @@ from receiver.consume import SubscriptionRefused
 from receiver.demo import DemoFailed
 from receiver.inbox.look import TooLarge
 from receiver.install import InstallRefused
+from receiver.replay import ReplayRefused
 from receiver.reprocess.run import ReprocessRefused
 from receiver.settings import DSN_VARIABLE
 from receiver.startup import DatabaseRefused
@@ -28,6 +29,7 @@ EXPECTED: Final = (
     InstallRefused,
     MigrationRefused,
     PruneRefused,
+    ReplayRefused,
     ReprocessRefused,
     BindingRefused,
     DatabaseRefused,

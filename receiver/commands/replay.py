@@ -1,0 +1,122 @@
+"""`receiver replay`: store the results that Orbit has and the inbox lacks."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from orbit.mysql.lane import Lane
+from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.replay import ReplaySource
+from orbit.protocol.json.values import format_time, parse_time
+from orbit.runtime.garbage import collect_less_often
+from orbit.runtime.logs import configure_logging
+from orbit.sdk import HTTPError, OrbitClient
+from orbit.terminal.durations import Duration
+from orbit.terminal.examples import examples
+from receiver.binding import check_binding
+from receiver.commands.progress import progress
+from receiver.commands.run import FAILURE, fail, log_level_option, print_lines, read_settings, run, say
+from receiver.commands.show import IdArgument
+from receiver.consume import arguments, find_subscription
+from receiver.inbox.store import Store
+from receiver.replay import Replayed, Selection, replaying
+from receiver.settings import load_consume, warn_of_exposure
+from receiver.startup import check_handler_tables, database_checks
+
+if TYPE_CHECKING:
+    from receiver.settings import ConsumeSettings
+
+_AGO: Final = Duration(timedelta(0), timedelta(days=36500))
+
+
+class _Since(click.ParamType[datetime]):
+    name = "time"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
+        with suppress(click.BadParameter, OverflowError):
+            return datetime.now(UTC) - _AGO.convert(value, param, ctx)
+        try:
+            time = datetime.fromisoformat(value)
+            return time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
+        except (ValueError, OverflowError):
+            self.fail("must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h", param, ctx)
+
+
+@click.command(epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"))
+@click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
+@click.option("--since", type=_Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
+@click.option("--task", "task_id", type=IdArgument(), help="The results of this task.")
+@click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
+@click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
+@log_level_option
+def replay(
+    log_level: str, since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool
+) -> None:
+    """Get results from Orbit that the inbox lacks.
+
+    Each is stored as if it had just arrived, with your function in RECEIVER_HANDLER. Stored, pruned and discarded
+    events are skipped. Receivers can go on meanwhile. It is safe to interrupt and to repeat.
+
+    This needs the settings of `receiver consume`. With the permission tasks:read, --since, --task and --all also get
+    the application's results from before the subscription. The exit code is 1 if an event was refused.
+    """
+    if [missing, everything, since is not None, task_id is not None].count(True) != 1:
+        raise click.UsageError("give exactly one of --missing, --since, --task and --all")
+    configure_logging(log_level.upper())
+    settings = read_settings(load_consume)
+    warn_of_exposure(settings.dsn)
+    collect_less_often()
+    # Earlier events first: they have the lower versions.
+    sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
+    done = run(_replay(settings, [Selection(one, since, task_id) for one in sources], dry_run=dry_run))
+    stored = f"applied={done.applied} stale={done.stale} refused={done.refused}"
+    skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
+    print_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
+    if done.pruned:
+        say("skipped events that are no newer than those that `receiver prune --tasks` has removed")
+    if done.gone:
+        say(f"events that Orbit removed or discarded during the replay: {done.gone}")
+    if done.refused:
+        fail("not all events were stored; see `receiver quarantine list`, remove the cause, and replay again", FAILURE)
+    if task_id is not None and not done.listed:
+        fail(f"Orbit has no result of task {task_id} for this subscription and credential", FAILURE)
+
+
+async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry_run: bool) -> Replayed:
+    async with OrbitClient(settings.url, settings.credentials) as client, replaying(client, settings) as work:
+        subscription = await find_subscription(client, settings)
+        await _check_database(client, settings)
+        pages = {}
+        for selection in selections:
+            try:
+                pages[selection] = await work.page(selection)
+            except HTTPError as error:
+                if selection.source is not ReplaySource.EARLIER or error.code != ErrorCode.PERMISSION_DENIED:
+                    raise
+                say("results from before the subscription are left out: the credential lacks tasks:read")
+        with progress("replaying", sum(page.total or 0 for page in pages.values())) as shown:
+            for selection, page in pages.items():
+                await work.run(selection, page, dry_run=dry_run, progress=shown)
+    source, since, task_id = selections[0]
+    if source is ReplaySource.ACKNOWLEDGED:
+        since = parse_time(subscription.created_at, "created_at")
+    until = work.counts.removed_until
+    if until is not None and (since is None or since <= until) and not (task_id and work.counts.listed):
+        say(f"Orbit's retention has removed tasks that finished up to {format_time(until)}; they cannot be replayed")
+    return work.counts
+
+
+async def _check_database(client: OrbitClient, settings: ConsumeSettings) -> None:
+    lane = Lane(settings.dsn, name="receiver-replay-check")
+    try:
+        for check in database_checks(lane, Store(lane, **arguments(settings))).values():
+            await check()
+        await check_binding(client, lane, settings)
+        if settings.handler is not None:
+            await check_handler_tables(lane)
+    finally:
+        await lane.close()
