@@ -16,17 +16,20 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
 from orbit.sdk.usercode.functions import called
-from receiver.binding import admit, bind
+from receiver.binding import admit, bind, check_binding
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
+from receiver.loss.check import LossCheck
+from receiver.loss.watch import LossWatch
 from receiver.monitor import Monitor
 from receiver.outage import Outage
 from receiver.quarantine.keeper import keeping
 from receiver.quarantine.rows import Quarantine
 from receiver.recovery import recover
+from receiver.replay import replay_missing
 from receiver.startup import check_handler_tables, database_checks
 
 if TYPE_CHECKING:
@@ -103,7 +106,14 @@ async def consume(
             renew_s=0,  # a transaction is much shorter than a lease, and `policy` keeps all tries within it
             on_invalid=receiver.invalid,
         )
+        loss = LossWatch(
+            LossCheck(client, lanes, scope(settings), settings.subscription_id),
+            lanes,
+            partial(_repair, client, lanes, settings) if settings.repairs else None,
+        )
+        stack.push_async_callback(loss.close)
         monitor = Monitor(
+            loss=loss,
             consumer=consumer,
             store=store,
             quarantine=Quarantine(lanes, **scope(settings)),
@@ -119,7 +129,8 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        if not await shutdown.unless(_check_both(client, settings, probe, lanes)):
+        checked = await shutdown.unless(_check_both(client, settings, probe, lanes))
+        if not checked or not await shutdown.unless(loss.start()):
             _log.info("stopped before any delivery was taken")
             return
         _log.info(
@@ -209,6 +220,12 @@ async def _check_both(
     if names := await probe[1].other_names():
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
+
+
+async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> None:
+    # The subscription may have been bound to another receiver since the start.
+    await check_binding(client, lanes, settings)
+    await replay_missing(client, settings)
 
 
 async def _run(consumer: EventConsumer, watch: Coroutine[Any, Any, Never], shutdown: Shutdown) -> None:

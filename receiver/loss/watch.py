@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
+from orbit.sdk import OrbitError
 from receiver.inbox import state
 from receiver.loss.check import CALL_S, NodeTooOld
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import Awaitable, Callable
 
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
@@ -43,41 +45,42 @@ class LossWatch:
         self._repair = repair
         self._checked = asyncio.Event()
         self._usable = False
-        self._obstacle: str | None = None
+        self._task: asyncio.Task[None] | None = None
         self._retry_s = EVERY_S
         self._retry_at = 0.0
         self.missing: int | None = None
 
-    @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Check now, and again and again until the context ends."""
-        task = asyncio.create_task(self._run(), name="receiver-loss")
-        try:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._checked.wait(), START_S)
-            yield
-        finally:
-            task.cancel()
-            await asyncio.wait({task})
+    async def start(self) -> None:
+        """Check now, and again and again until `close`."""
+        self._task = asyncio.create_task(self._run(), name="receiver-loss")
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._checked.wait(), START_S)
+
+    async def close(self) -> None:
+        """Interrupt a check or a repair. The next start finds what is left."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait({self._task})
 
     async def _run(self) -> None:
+        said = None
         while True:
             try:
-                obstacle = await self._round()
-            except NodeTooOld as error:
-                obstacle = str(error)
+                await self._round()
+                said = None
+            except NodeTooOld:
+                pass  # the start has said so, and the node may be upgraded
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
-                obstacle = type(error).__name__
-            if obstacle not in {None, self._obstacle}:
-                _log.warning("missing events not checked", reason=obstacle)
-            self._obstacle = obstacle
+                reason = str(error) if isinstance(error, DatabaseError | OrbitError) else type(error).__name__
+                if type(error) is not said:
+                    _log.warning("missing events not checked", reason=reason)
+                said = type(error)
             self._checked.set()
             await asyncio.sleep(EVERY_S)
 
-    async def _round(self) -> str | None:
-        """Return why nothing can be checked, or None."""
-        if not self._usable and (reason := await state.usable(self._lanes)):
-            return f"{reason}; run: receiver migrate"
+    async def _round(self) -> None:
+        if not self._usable and await state.usable(self._lanes) is not None:
+            return  # the start has said so
         self._usable = True
         missing = await self._look()
         self._checked.set()
@@ -85,12 +88,11 @@ class LossWatch:
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             if not await self._at_rest(missing):
                 _log.warning("replay waits for a restore")
-                return None
+                return
             await self._repair()
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._look()
-        return None
 
     async def _look(self) -> list[str]:
         missing = await self._check.missing(advance=True)
