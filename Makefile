@@ -156,6 +156,10 @@ demo-lost-commit: $(installed) ## The same, but drop MySQL's answer to the first
 	@orbit-sandbox run -- sh -c 'receiver init && python -m toxiproxy run --dsn-env ORBIT_RECEIVER_DSN \
 	  --fault drop-commit-ok --nth 1 -- receiver demo'
 
+.PHONY: demo-shop
+demo-shop: $(installed) ## Run the example shop: orders, their results and webhooks
+	@orbit-sandbox run -- sh examples/shop/demo.sh
+
 .PHONY: clean
 clean: ## Remove everything that these targets created
 	@rm -rf $(venv) .cache build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -2,8 +2,8 @@
 
     async def on_result(transaction: Transaction, event: Event) -> None:
         await transaction.execute(
-            "UPDATE orders SET state = :state WHERE task_id = :task_id",
-            {"state": event.state, "task_id": event.task_id},
+            "UPDATE orders SET state = :state WHERE order_key = :key AND state <> 'SUCCEEDED'",
+            {"key": event.key, "state": event.state},
         )
 
 The function is called when the event is newer than its task's view, after both tables were written and before COMMIT.

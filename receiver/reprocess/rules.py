@@ -28,11 +28,10 @@ def to_call(history: Iterable[Stored]) -> list[Event]:
     # Within a task the version decides, even if Orbit's clock went back.
     latest: dict[str, datetime] = {}
     timed = []
-    for one in sorted(history, key=lambda one: one.event.task_version):
+    for one in sorted((one for one in history if one.applied), key=lambda one: one.event.task_version):
         event = one.event
         latest[event.task_id] = max(event.occurred_at, latest.get(event.task_id, event.occurred_at))
-        if one.applied:
-            timed.append((latest[event.task_id], one))
+        timed.append((latest[event.task_id], one))
     events: list[Event] = []
     for _, one in sorted(timed, key=lambda pair: (pair[0], bool(pair[1].event.retry_of))):
         events = [] if one.pruned else [*events, one.event]

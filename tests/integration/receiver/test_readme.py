@@ -95,32 +95,52 @@ async def test_a_stranger_gets_a_running_receiver(
         assert list(cursor.fetchall()) == [(task_id, "CANCELLED")]
 
 
-async def test_the_readme_puts_a_result_into_ones_own_table(tmp_path, node, credentials, mysql, request):
+async def test_the_readme_puts_a_result_into_ones_own_table_and_brings_it_back(
+    tmp_path, node, credentials, mysql, request
+):
     shop = mysql.create_database("shop")
     request.addfinalizer(lambda: mysql.drop_database(shop))
-    dsn = mysql.create_account(shop, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES))
-    last = dict(re.findall(r"```(\w+)\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL))
-    (tmp_path / "shop.py").write_text(last["python"])
+    dsn = mysql.create_account(shop, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE"))
+    blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    _, handler, _, create, consume, restore, repair = blocks
+
+    def states_after(statements=""):
+        with admin_cursor(dsn) as cursor:
+            for statement in (*statements.splitlines(), "SELECT state FROM orders"):
+                cursor.execute(statement)
+            return [state for (state,) in cursor.fetchall()]
+
+    (tmp_path / "shop.py").write_text(handler)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    with admin_cursor(dsn) as cursor:
-        cursor.execute(last["sql"])
+    assert states_after(create) == ["NEW"]
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn)
+    # One shell, as for the reader. It waits for a line before the Ctrl-C, and for another before the repair.
+    script = f"{consume.strip()} &\nread; kill $!; wait $!; echo paused >&2; read\n{repair}echo repaired >&2"
     process = await asyncio.create_subprocess_exec(
-        *("bash", "-ec", last["sh"]),
+        *("bash", "-ec", script),
         cwd=tmp_path,
         env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **variables},
+        stdin=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         start_new_session=True,
     )
-    try:
+
+    async def said(text):
         async with asyncio.timeout(2 * WAIT_S):
-            while b"event applied" not in (line := await process.stderr.readline()):
+            while text not in (line := await process.stderr.readline()):
                 print(line)
                 assert line
+
+    try:
+        await said(b"event applied")
+        assert states_after() == ["SUCCEEDED"]
+        process.stdin.write(b"\n")
+        await said(b"paused\n")
+        assert states_after(restore) == ["NEW"]
+        process.stdin.write(b"\n")
+        await said(b"repaired\n")
+        assert states_after() == ["SUCCEEDED"]
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        await process.communicate()
-    with admin_cursor(dsn) as cursor:
-        cursor.execute("SELECT state FROM orders")
-        assert list(cursor.fetchall()) == [("SUCCEEDED",)]
+        await process.communicate(b"")

@@ -1,0 +1,24 @@
+"""Create the orders and the outbox."""
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0001"
+down_revision = None
+
+
+def upgrade() -> None:
+    op.create_table(
+        "orders",
+        sa.Column("order_key", sa.String(128, collation="utf8mb4_bin"), primary_key=True),
+        sa.Column("cents", sa.Integer, nullable=False),
+        sa.Column("state", sa.String(32), nullable=False),
+    )
+    op.create_table(
+        "outbox",
+        sa.Column("kind", sa.String(16), primary_key=True),
+        sa.Column("key", sa.String(128, collation="utf8mb4_bin"), primary_key=True),
+        sa.Column("body", sa.JSON, nullable=False),
+        sa.Column("failures", sa.Integer, nullable=False),
+        sa.Column("due_at", sa.DateTime, nullable=False, index=True),
+    )

@@ -1,0 +1,84 @@
+"""The example shop: every order gets one task, its result, and one idempotency key."""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from sqlalchemy import NullPool
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+
+from examples.shop.models import Base, Message, Order, database_url
+from examples.shop.outbox import send_next
+from examples.shop.results import on_result, on_result_with_webhook
+from orbit.sdk import OrbitClient, TaskState
+from receiver.testing import apply, make_event
+from tests.support.checkout import ROOT
+from tests.support.receiver.process import receiver_variables
+
+
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver):
+    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.admin)
+
+
+@pytest.fixture
+async def sessions(receiver, monkeypatch):
+    monkeypatch.setenv("SHOP_DSN", receiver.dsns.admin.render())
+    engine = create_async_engine(database_url("aiomysql"), poolclass=NullPool)
+    async with engine.begin() as connection:
+        await connection.run_sync(Base.metadata.create_all)
+    return async_sessionmaker(engine)
+
+
+@pytest.mark.long
+async def test_the_demo_pays_every_order_and_the_migration_fits_the_models(variables, receiver):
+    process = await asyncio.create_subprocess_shell(
+        "sh examples/shop/demo.sh && alembic -c examples/shop/alembic.ini check",
+        cwd=ROOT,
+        env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **variables},
+        stdout=asyncio.subprocess.PIPE,
+    )
+    out, _ = await process.communicate()
+    assert process.returncode == 0
+    assert b"webhooks=6 idempotency_keys=3" in out
+    assert receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}] * 3
+    assert len(receiver.views()) == 3
+    assert receiver.sql("SELECT * FROM outbox") == []
+
+
+async def test_a_task_survives_a_refusal_and_a_crash_and_is_created_once(variables, sessions, receiver):
+    async with sessions.begin() as session:
+        session.add(Message(kind="task", key="order-1", body={"cents": 5}))
+    async with (
+        OrbitClient.from_environment(variables) as orbit,
+        OrbitClient.from_environment(variables | {"ORBIT_TOKEN": "tok_" + "0" * 32}) as refused,
+    ):
+        async with sessions.begin() as session:
+            assert await send_next(session, refused, None, "")
+        assert receiver.sql("SELECT failures FROM outbox") == [{"failures": 1}]
+        receiver.sql("UPDATE outbox SET due_at = UTC_TIMESTAMP()")
+        for begin, left in ((sessions, 1), (sessions.begin, 0)):  # the first never commits
+            async with begin() as session:
+                assert await send_next(session, orbit, None, "")
+            assert len((await orbit.list_tasks(TaskState.WAITING)).tasks) == 1
+            assert len(receiver.sql("SELECT * FROM outbox")) == left
+
+
+@pytest.mark.parametrize(
+    ("handler", "webhooks"), [(on_result, []), (on_result_with_webhook, [{"key": "paid-order-1"}])]
+)
+async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(sessions, receiver, handler, webhooks):
+    async with sessions.begin() as session:
+        session.add(Order(order_key="order-1", cents=5))
+    first = make_event(state="NEEDS_REVIEW", key="order-1")
+    for event, state in (
+        (make_event(), "NEW"),
+        (first, "NEEDS_REVIEW"),
+        (make_event(key="order-1", retry_of=first.task_id), "SUCCEEDED"),
+        (make_event(state="FAILED", key="order-1", task_id=first.task_id, task_version=2), "SUCCEEDED"),
+    ):
+        await apply(handler, event, dsn=receiver.dsns.run.render())
+        assert receiver.sql("SELECT state FROM orders") == [{"state": state}]
+    assert receiver.sql("SELECT `key` FROM outbox") == webhooks

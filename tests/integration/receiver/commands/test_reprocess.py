@@ -1,0 +1,126 @@
+"""`receiver reprocess` takes effect once for each event and run, and never puts an old result over a new one."""
+
+import signal
+import sys
+from functools import partial
+
+import pytest
+
+from receiver.handler import call_handler
+from receiver.inbox.body import without_result
+from receiver.inbox.store import Store
+from receiver.testing import make_event
+from tests.support.processes.waiting import until
+from tests.support.receiver.bench import NAME
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
+from tests.support.receiver.repairs import buggy, fixed
+from tests.support.wire.events import QUEUE
+
+RUN = "reprocess --run fix --handler tests.support.receiver.repairs:"
+
+
+@pytest.fixture
+def store(receiver):
+    receiver.sql("CREATE TABLE orders (name VARCHAR(64) PRIMARY KEY, result TEXT)")
+    receiver.sql("CREATE TABLE calls (id SERIAL, event_id CHAR(32))")
+    lane = receiver.lane()
+
+    async def store(result, handler=buggy, **members):
+        event = make_event(result, queue_id=QUEUE, **members)
+        await Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler)).apply(event)
+        return event
+
+    return store
+
+
+def orders(receiver):
+    return {row["name"]: row["result"] for row in receiver.sql("SELECT * FROM orders")}
+
+
+def calls(receiver):
+    return [row["event_id"] for row in receiver.sql("SELECT event_id FROM calls ORDER BY id")]
+
+
+def process(receiver, **variables):
+    return ReceiverProcess(*f"{RUN}counted".split(), variables=variables_without_orbit(receiver.dsns.run) | variables)
+
+
+async def test_a_fixed_handler_repairs_what_its_bug_wrote(receiver, store):
+    first = await store(1, key="a", state="FAILED", task_version=9)
+    retry = await store(2, key="a", retry_of=first.task_id)
+    await store(0, key="a", task_id=first.task_id)  # arrives stale
+    before = await store(3, key="b", state="FAILED")
+    pruned = await store(4, fixed, key="b", retry_of=before.task_id)
+    keyless = await store(5)
+    change = "UPDATE receiver_inbox SET event = %s WHERE event_id = %s"
+    receiver.sql(change, without_result(pruned.text), pruned.event_id)
+    stored = receiver.inbox(), receiver.views()
+
+    variables = variables_without_orbit(receiver.dsns.run)
+    commands = [RUN + name for name in ("absent", "fixed --run ?", "failing", "counted", "counted")]
+    absent, unnamed, failed, done, again = await ran(*commands, variables=variables)
+    assert (absent.code, unnamed.code, failed.code, done.code, again.code) == (2, 2, 1, 0, 0)
+    assert "--handler" in absent.said[-1]
+    assert first.event_id in failed.said[-1]
+    assert "private" not in str(failed)
+    assert done.out == again.out == "processed=3 stale=2 pruned=1\n"
+    assert calls(receiver) == [first.event_id, retry.event_id, keyless.event_id]
+    assert orders(receiver) == {"a": "2", "b": "4", keyless.task_id: "5"}
+    assert (receiver.inbox(), receiver.views()) == stored
+
+    receiver.sql(change, "damaged", retry.event_id)
+    (refused,) = await ran(f"{RUN}counted --run other", variables=variables)
+    assert refused.code == 1
+    assert retry.event_id in refused.said[-1]
+
+
+async def test_after_a_kill_two_processes_finish_the_run_together(receiver, store, tmp_path):
+    events = [(await store(number, key=f"k{number:02}")).event_id for number in range(60)]
+    gate = tmp_path / "gate"
+    async with process(receiver, GATE=str(gate), GATE_AT="30") as killed:
+        await until(gate.exists)
+        killed.send(signal.SIGKILL)
+        assert (await killed.ended())[0] == -signal.SIGKILL
+    assert 0 < len(calls(receiver)) <= 30
+    gate.unlink()
+    async with process(receiver, GATE=str(gate), GATE_AT="30") as one:
+        await until(gate.exists)
+        async with process(receiver) as other:
+            await until(receiver.waiting)
+            gate.unlink()
+            assert await one.ended() == await other.ended() == (0, "processed=60 stale=0 pruned=0\n")
+    assert calls(receiver) == events
+
+
+@pytest.mark.parametrize("fault", ["drop-commit-ok", "cut-before-commit"])
+async def test_a_lost_commit_is_settled(receiver, store, fault):
+    event = await store(1, key="a")
+    proxy = f"run --dsn-env ORBIT_RECEIVER_DSN --fault {fault} --nth 2 --".split()
+    command = [*proxy, sys.executable, "cmd/receiver", *f"{RUN}counted".split()]
+    variables = variables_without_orbit(receiver.dsns.run)
+    async with ReceiverProcess(*command, variables=variables, module="toxiproxy") as run:
+        # The proxy fails if its fault has not occurred.
+        assert await run.ended() == (0, "processed=1 stale=0 pruned=0\n")
+    # A call that was rolled back has used up an id.
+    assert receiver.sql("SELECT * FROM calls") == [
+        {"id": 1 if fault == "drop-commit-ok" else 2, "event_id": event.event_id}
+    ]
+
+
+@pytest.mark.parametrize("newer", ["version", "retry", "retry of a retry", "version with the first key"])
+async def test_what_a_receiver_writes_during_the_call_stays(receiver, store, tmp_path, newer):
+    old = await store(1, state="FAILED", key=None if "first key" in newer else 'a\\/"b')
+    key = old.key or old.task_id
+    members = {"retry": {"retry_of": old.task_id}, "retry of a retry": {"retry_of": "f" * 32}}.get(
+        newer, {"task_id": old.task_id, "task_version": 2}
+    )
+    gate = tmp_path / "gate"
+    async with process(receiver, GATE=str(gate), GATE_AT="1") as run:
+        await until(gate.exists)
+        new = await store({"key": "x", "task_id": "y"}, fixed, key=key, **members)
+        await store(3, fixed, key="later")
+        gate.unlink()
+        assert (await run.ended())[0] == 0
+    assert orders(receiver) == {key: new.result, "later": "3"}
+    assert calls(receiver) == ([old.event_id, new.event_id] if old.key else [])
