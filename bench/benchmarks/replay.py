@@ -1,0 +1,86 @@
+"""`receiver replay --missing` of 200,000 events: its speed compared with `consume`, its memory with that for a tenth."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from typing import TYPE_CHECKING
+
+from bench.harness.agent import ROOT, AgentFailed
+from bench.harness.rounds import Run, Sample, Side
+from bench.orbit import running_orbit
+from bench.receiver import START, running_receiver
+from orbit.sandbox.processes.child import end, spawn, tail
+
+if TYPE_CHECKING:
+    from bench.harness.agent import Agent
+    from bench.orbit import Orbit
+
+# The kernel's own count for a child begins with the memory of its parent.
+_WITH_PEAK = f"import atexit, sys\natexit.register(lambda: sys.stderr.write(open('/proc/self/status').read()))\n{START}"
+
+
+def measure(run: Run) -> None:
+    """Give each side a new backlog and an empty inbox."""
+    count = run.scaled(200_000, least=100)
+    with running_orbit(run) as orbit, orbit.agent("producer") as producer:
+        peaks: list[float] = []
+
+        def speed() -> Sample:
+            sample = _replay(orbit, producer, count)
+            peaks.append(sample.facts["MiB"])
+            return sample
+
+        run.compare("backlog", Side("replay", speed), Side("consume", lambda: _consume(orbit, producer, count)))
+        run.compare(
+            "peak memory",
+            Side(f"{count} events", lambda: Sample({"MiB": peaks.pop()})),
+            Side(f"{count // 10} events", lambda: Sample(_replay(orbit, producer, count // 10).facts)),
+        )
+
+
+def _empty(orbit: Orbit) -> None:
+    database = orbit.sandbox.receiver_dsn.database
+    for table in ("events", "deliveries"):
+        orbit.sql(f"TRUNCATE TABLE {table}")
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_state"):
+        orbit.sql(f"TRUNCATE TABLE `{database}`.{table}")
+
+
+def _consume(orbit: Orbit, producer: Agent, count: int) -> Sample:
+    _empty(orbit)
+    with running_receiver(orbit, producer) as receiver:
+        receiver.gather(count)
+        receiver.resume()
+        for done in (*range(0, count, 10_000), count):
+            receiver.until_committed(done)
+        times = receiver.committed.values()
+        return Sample({"events/s": count / (max(times) - min(times))})
+
+
+def _replay(orbit: Orbit, producer: Agent, count: int) -> Sample:
+    _empty(orbit)
+    with running_receiver(orbit, producer, processes=0) as receiver:
+        receiver.gather(count)
+    ((subscription_id,),) = orbit.sql("SELECT subscription_id FROM subscriptions ORDER BY created_at DESC LIMIT 1")
+    orbit.sql("UPDATE deliveries SET state = 'ACKED', acked_at = created_at")
+    path = orbit.folder / "replay.log"
+    begun = time.monotonic()
+    with path.open("wb") as log:
+        process = spawn(
+            [sys.executable, "-c", _WITH_PEAK, "replay", "--missing"],
+            environ=orbit.environ | {"ORBIT_SUBSCRIPTION_ID": subscription_id},
+            folder=ROOT,
+            stderr=log,
+        )
+    try:
+        code = process.wait(timeout=1200)
+        took_s = time.monotonic() - begun
+    finally:
+        end(process)
+    ((stored,),) = orbit.sql(f"SELECT COUNT(*) FROM `{orbit.sandbox.receiver_dsn.database}`.receiver_inbox")
+    peak = re.search(r"^VmHWM:\s*(\d+) kB", path.read_text(), re.MULTILINE)
+    if code or stored != count or peak is None:
+        raise AgentFailed(f"the replay has stored {stored} of {count} events\n{tail(path)}")
+    return Sample({"events/s": count / took_s}, facts={"MiB": int(peak[1]) / 1024})
