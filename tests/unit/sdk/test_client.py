@@ -119,6 +119,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         {"tasks": [SUMMARY], "next": "1" * 48},
     ),
+    "find_tasks": (
+        lambda client: client.find_tasks("order-17", after="0" * 48, limit=7),
+        "GET",
+        f"/v1/tasks?key=order-17&after={'0' * 48}&limit=7",
+        None,
+        None,
+        {"tasks": [SUMMARY], "next": "1" * 48},
+    ),
     "list_attempts": (
         lambda client: client.list_attempts(ID, after=ID, limit=7),
         "GET",

@@ -70,6 +70,8 @@ async def test_a_resolution_ends_the_review_with_a_version_an_event_and_an_audit
             "task_version": "5",
             "state": outcome,
             "occurred_at": at,
+            "handler": "text.normalize",
+            "key": before["key"],
         }
         | shown
     )
@@ -297,7 +299,7 @@ async def test_a_summary_has_what_a_list_needs_and_neither_payload_nor_result(fl
     assert summary.keys() == {
         *("task_id", "queue_id", "handler", "handler_version", "payload_version", "recovery_safety", "state"),
         *("version", "attempt_count", "max_attempts", "created_at", "updated_at", "deadline_at", "priority"),
-        *("effect_uncertain", "error_code"),
+        *("effect_uncertain", "error_code", "key"),
     }
 
 

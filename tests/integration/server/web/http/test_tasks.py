@@ -33,6 +33,7 @@ async def test_a_submitted_task_is_frozen_as_asked_with_the_defaults_filled_in(a
     assert abs(created_at - datetime.now(UTC)) < timedelta(minutes=5)
     assert task == {
         "task_id": task["task_id"],
+        "key": answer.request.headers["Idempotency-Key"],
         "queue_id": api.queue_id,
         "handler": "text.normalize",
         "handler_version": "v1",
@@ -297,7 +298,8 @@ async def test_the_events_of_a_task_are_frozen_canonical_and_valid(api: Api, nod
         event_id, stored_type, version, text = row
         assert (stored_type, version) == (event_type, number)
         assert text == (
-            f'{{"event_id":"{event_id}","event_type":"{event_type}","occurred_at":"{at}","queue_id":"{api.queue_id}",'
+            f'{{"event_id":"{event_id}","event_type":"{event_type}","handler":"text.normalize",'
+            f'"key":"{task["key"]}","occurred_at":"{at}","queue_id":"{api.queue_id}",'
             f'"state":"{state}","task_id":"{task["task_id"]}","task_version":"{number}"}}'
         )
         assert Event.parse(text.encode()).text == text
