@@ -116,6 +116,7 @@ async def test_a_name_without_events_beside_others_is_a_warning(
         assert (warning["level"], warning["others"]) == ("warning", "orders")
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
+    given["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api)
     async with ReceiverProcess("consume", variables={**given, "RECEIVER_NAME": "orders"}) as process:
         await process.logged(message("consuming"))
         process.send(signal.SIGTERM)

@@ -93,6 +93,9 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
         ("PRIMARY", 3, "delivery_id"),
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
+        ("PRIMARY", 3, "name"),
+        ("PRIMARY", 1, "consumer_name"),
+        ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "task_id"),
     ]
 

@@ -21,7 +21,7 @@ async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
 async def test_a_receiver_that_can_start_has_no_problems(variables: dict[str, str]) -> None:
     async with ReceiverProcess("doctor", variables=variables) as process:
         code, out = await process.ended()
-    names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT")
+    names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "binding")
     assert (code, out.splitlines(), process.noise) == (0, [f"ok       {name}" for name in names], [])
 
 

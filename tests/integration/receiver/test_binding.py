@@ -1,0 +1,162 @@
+"""A subscription's results reach only its own receiver: the same name and database, with its handler."""
+
+import asyncio
+import signal
+
+import pytest
+
+from orbit.mysql.lane import Lane
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sdk import OrbitClient
+from orbit.server.services.access import not_found
+from orbit.server.services.events import subscriptions
+from receiver import BindingRefused, Receiver
+from receiver.binding import bind
+from receiver.install import init
+from receiver.settings import load_consume
+from tests.support.database.servers import receiver_accounts
+from tests.support.receiver.business import TABLE, on_result
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    deliveries,
+    message,
+    outcome,
+    until_deliveries,
+)
+from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
+
+HANDLER = {"RECEIVER_HANDLER": "tests.support.receiver.business:on_result"}
+NAME = {"RECEIVER_NAME": "shop"}
+
+
+@pytest.fixture
+async def staging(mysql):
+    database = mysql.create_database("staging")
+    dsns = receiver_accounts(mysql, database)
+    await init(dsns.init)
+    yield dsns
+    mysql.drop_database(database)
+
+
+async def start(variables, handler=None, **given):
+    async with Receiver(handler, variables=variables, **given) as started:
+        assert started.running
+
+
+async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_result(
+    variables, receiver, staging, api, platform_dsn
+):
+    receiver.sql(TABLE)
+    right, subscription_id = variables | NAME | HANDLER, variables["ORBIT_SUBSCRIPTION_ID"]
+    async with ReceiverProcess("consume", variables=right) as process:
+        await cancelled_task(api)
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
+        await api.http.post(f"/v1/subscriptions/{subscription_id}/pause")
+        process.send(signal.SIGKILL)
+    await api.http.post(f"/v1/subscriptions/{subscription_id}/resume")
+    elsewhere = right | {"ORBIT_RECEIVER_DSN": staging.run.render()}
+    wrong = {"RECEIVER_NAME": variables | HANDLER, "RECEIVER_HANDLER": variables | NAME, "another database": elsewhere}
+    for reason, settings in wrong.items():
+        commands = ("consume", "doctor", "quarantine retry --all", "replay --missing")
+        for answer in await ran(*commands, variables=settings):
+            assert (answer.code, reason in f"{answer.out}{answer.said}") == (1, True), answer
+        await cancelled_task(api)
+    with admin_cursor(staging.admin) as cursor:
+        cursor.execute("DROP TABLE receiver_state")
+    with pytest.raises(BindingRefused, match="another database"):
+        await start(elsewhere)
+    assert [row["attempts"] for row in deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
+
+    async def renamed(transaction, event):
+        await on_result(transaction, event)
+
+    async with Receiver(renamed, variables=right):
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
+    assert receiver.sql("SELECT results FROM orders") == [{"results": 1}] * 4
+
+
+async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
+    await start(variables)
+    await start(variables | HANDLER)
+    for earlier in ("DELETE FROM receiver_state", "RENAME TABLE receiver_state TO dumped"):
+        receiver.sql(earlier)
+        with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
+            await start(variables)
+        await start(variables | HANDLER)
+    with admin_cursor(staging.admin) as cursor:
+        rows = [tuple(row.values()) for row in receiver.sql("SELECT * FROM dumped")]
+        cursor.executemany("INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", rows)
+    await start(variables | HANDLER, dsn=staging.run.render())
+
+
+async def test_one_command_changes_the_binding(variables, staging):
+    await start(variables | HANDLER)
+    demo, *others = await ran("demo", "doctor", "bind", "doctor", variables=variables)
+    assert (demo.code, "uses a handler" in demo.said[-1]) == (1, True)
+    assert [answer.code for answer in others] == [1, 0, 0]
+    moved = variables | NAME | {"ORBIT_RECEIVER_DSN": staging.run.render()}
+    await ran("bind", variables=moved)
+    await start(moved)
+    with pytest.raises(BindingRefused):
+        await start(variables)
+
+
+async def test_of_receivers_that_all_saw_a_free_subscription_one_database_wins(variables, receiver, staging):
+    settings = load_consume(variables)
+    lanes = [Lane(dsn) for dsn in (receiver.dsns.run, staging.run) * 2]
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        free = await client.get_subscription(settings.subscription_id)
+        ends = await asyncio.gather(*(bind(client, lane, settings, free) for lane in lanes), return_exceptions=True)
+        await asyncio.gather(*(lane.close() for lane in lanes))
+        bound = (await client.get_subscription(settings.subscription_id)).binding
+    assert [None if isinstance(end, BindingRefused) else end for end in ends] in ([bound, None] * 2, [None, bound] * 2)
+
+
+@pytest.mark.parametrize("fault", [DropCommitOk(End.FIN), CutBeforeCommit(End.RST)])
+async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, api, fault):
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        armed = proxy.arm(fault)
+        await start(variables, dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port).render())
+        assert armed.fired
+    bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
+    assert list(receiver.sql("SELECT value FROM receiver_state WHERE name = 'database_id'")) == [
+        {"value": bound["database_id"]}
+    ]
+
+
+async def test_a_running_receiver_pauses_while_it_reaches_another_database(variables, receiver, api):
+    swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await process.logged(message("consuming"))
+        receiver.sql(swap)
+        with admin_cursor(receiver.dsns.admin) as cursor:
+            cursor.execute("SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s", [receiver.dsns.run.user])
+            for (number,) in cursor.fetchall():
+                cursor.execute("KILL %s", [number])
+        await cancelled_task(api)
+        await process.logged(lambda line: "probes" in line and "is bound" in str(line.get("reason")))
+        assert not receiver.sql("SELECT 1 FROM receiver_inbox")
+        receiver.sql(swap)
+        await process.logged(outcome("applied"))
+
+
+async def test_without_the_table_it_consumes_and_says_so_once(variables, receiver, api):
+    receiver.sql("DROP TABLE receiver_state")
+    await cancelled_task(api)
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await process.logged(outcome("applied"))
+    assert sum(map(message("no binding"), process.log)) == 1
+
+
+async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_handler(variables, monkeypatch):
+    async def unknown(*_, **__):
+        raise not_found("route")
+
+    monkeypatch.setattr(subscriptions, "bind", unknown)
+    async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
+        await process.logged(message("consuming"))
+    assert sum(map(message("no binding"), process.log)) == 1
+    with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
+        await start(variables)
