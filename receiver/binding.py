@@ -36,7 +36,7 @@ DATABASE_ID: Final = "database_id"
 HANDLER: Final = "handler"
 REBIND: Final = "if the change is intended, run: receiver bind"
 OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
-UNNOTICED: Final = "a wrong name or database can go unnoticed"
+UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
 _TRIES: Final = 4
 _PAUSE_S: Final = 0.1

@@ -1,0 +1,210 @@
+"""A database returns to an earlier state: the receiver notices, and every result ends up in the user's table once."""
+
+import asyncio
+import json
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import httpx
+import pytest
+
+from orbit.mysql.lane import Lane
+from orbit.sandbox import mysql_server
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sdk import OrbitClient
+from orbit.server.services.events import acknowledged
+from receiver.install import init
+from receiver.loss.check import LossCheck
+from receiver.upkeep.pruned import note_pruned
+from tests.support.database.dump import dump, events_in, restore
+from tests.support.database.servers import receiver_accounts
+from tests.support.processes.waiting import wait_until
+from tests.support.receiver import business
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    deliveries,
+    message,
+    receiver_variables,
+    subscribe,
+    until_deliveries,
+)
+from tests.support.receiver.process import platform_rows as sql
+
+HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+BACK = message("missing events are back")
+
+
+@pytest.fixture
+async def variables(tmp_path, node, credentials, receiver, api):
+    return receiver_variables(
+        tmp_path,
+        url=node.base_url,
+        credentials=credentials,
+        dsn=receiver.dsns.run,
+        subscription_id=await subscribe(api),
+    )
+
+
+@pytest.fixture
+def results(api, platform_dsn, variables):
+    """Cause results, wait until they are acknowledged, and make them old enough for a checkpoint."""
+
+    async def cause(count):
+        subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
+        tasks = [await cancelled_task(api) for _ in range(count)]
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
+        older = "UPDATE deliveries SET created_at = created_at - INTERVAL 1 HOUR WHERE subscription_id = %s"
+        sql(platform_dsn, older, subscription_id)
+        return tasks
+
+    return cause
+
+
+def hasty(variables, *options):
+    return ReceiverProcess("consume", *options, variables=variables, module="tests.support.receiver.hasty")
+
+
+def orders(dsn):
+    return {row["task_id"]: row["results"] for row in sql(dsn, "SELECT * FROM orders")}
+
+
+async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(receiver, variables, results, platform_dsn):
+    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    receiver.sql(business.TABLE)
+    async with hasty(variables):
+        early = await results(2)
+        last_night = dump(dsn)
+        late = await results(3)
+    restore(dsn, last_night)
+    async with hasty(variables, "--http", "127.0.0.1:0", "--page", "127.0.0.1:0") as process:
+        await process.logged(message("events missing"))
+        (monitoring,), (page,) = await process.logged(message("monitoring")), await process.logged(message("page"))
+        async with httpx.AsyncClient(trust_env=False, timeout=30) as http:
+            assert "receiver_missing_events 3" in (await http.get(f"http://{monitoring['address']}/metrics")).text
+            assert "replay --missing" in (await http.get(page["url"])).text
+        (verified,) = await ran("verify --platform --json", variables=variables)
+    assert orders(dsn) == dict.fromkeys(early, 1)
+    assert [one["task_id"] for one in verified.objects if one["key"]] == late
+    before, *after = await ran("status", "replay --missing", "status", "verify --platform", variables=variables)
+    assert (before.code, [one.code for one in after]) == (1, [0, 0, 0])
+    assert "replay --missing" in before.said[-1]
+    assert orders(dsn) == dict.fromkeys(early + late, 1)
+
+    # Now Orbit is the side that has forgotten a result, and has another one than the view.
+    sql(platform_dsn, "DELETE d, e FROM deliveries d JOIN events e USING (event_id) WHERE task_id = %s", late[0])
+    other = """UPDATE events SET event = REPLACE(event, '"state"', '"result":1,"state"') WHERE task_id = %s"""
+    sql(platform_dsn, other, late[1])
+    (verified,) = await ran("verify --platform --json", variables=variables)
+    found = {one["task_id"]: one["problem"] for one in verified.objects if one["key"]}
+    assert found == {late[0]: "view_ahead", late[1]: "view_differs"}
+
+
+async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):
+    dsn = receiver.dsns.admin
+    async with hasty(variables) as process:
+        await results(1)
+        earlier = dump(dsn)
+        await results(2)
+        with admin_cursor(dsn) as restoring:
+            restoring.execute("CREATE TABLE zones (n INT PRIMARY KEY)")
+            restoring.execute("LOCK TABLES zones WRITE")
+            restore(dsn, earlier)
+            await process.logged(message("replay waits for a restore"), count=2)
+            assert len(receiver.inbox()) == 1
+        await process.logged(BACK)
+    assert [view["applied_events"] for view in receiver.views()] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("max_open", [0, 10])
+async def test_a_checkpoint_saves_work_and_hides_nothing(
+    receiver, variables, results, platform_dsn, api, monkeypatch, max_open
+):
+    monkeypatch.setattr(acknowledged, "PAGE", 2)
+    monkeypatch.setattr(acknowledged, "MAX_OPEN", max_open)
+    dsn, subscription_id = receiver.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
+    async with hasty(variables):
+        await results(5)
+    ids = [row["event_id"] for row in deliveries(platform_dsn, subscription_id)]
+    receiver.sql("DELETE FROM receiver_state")
+    whole = {"receiver_inbox": dump(dsn)["receiver_inbox"]}
+    scope = {"consumer_name": "task-result-view", "queue_id": api.queue_id}
+
+    def change(event_id, what):
+        sql(platform_dsn, f"UPDATE deliveries SET {what} WHERE event_id = %s", event_id)
+
+    lane = Lane(receiver.dsns.run, name="test")
+    async with OrbitClient.from_environment(variables) as client:
+        check = LossCheck(client, lane, scope, subscription_id)
+        try:
+            # A delivery stays open while the checkpoint passes, and is acknowledged and lost later.
+            change(ids[1], "state = 'EXPIRED'")
+            receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", ids[1])
+            assert await check.missing(advance=True) == []
+            change(ids[1], "state = 'ACKED'")
+            assert await check.missing(advance=True) == await check.missing() == [ids[1]]
+            restore(dsn, whole)
+            assert await check.missing(advance=True) == []
+
+            (row,) = receiver.sql("SELECT value FROM receiver_state")
+            path, kept = f"/v1/subscriptions/{subscription_id}/acknowledged", json.loads(row["value"])["checkpoint"]
+            assert (await api.http.post(path, json=kept)).json()["event_ids"] == []
+
+            # The inbox goes back without the checkpoint. Pruned, the same rows are no loss.
+            receiver.sql("DELETE FROM receiver_inbox")
+            assert sorted(await check.missing()) == sorted(ids[:2])
+            await lane.run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
+            assert await check.missing(advance=True) == []
+
+            # Orbit went back, and has used a number again. Such a recent delivery stays ahead of the checkpoint.
+            change(ids[-1], "created_at = UTC_TIMESTAMP(6) + INTERVAL 1 MINUTE")
+            page = (await api.http.post(path, json=kept)).json()
+            assert sorted(page["event_ids"]) == sorted(ids[:2])
+            while "next" in page:
+                page = (await api.http.post(path, json=page["next"])).json()
+            assert (await api.http.post(path, json=page["checkpoint"])).json()["event_ids"] == ids[-1:]
+        finally:
+            await lane.close()
+
+
+@pytest.mark.long
+async def test_a_replica_that_lags_is_promoted_under_two_receivers(variables, results):
+    with mysql_server(own=True) as source, mysql_server(own=True) as replica:
+        log = sql(source.admin, "SHOW BINARY LOGS")[-1]
+        sql(replica.admin, "SET GLOBAL server_id = 2, GLOBAL super_read_only = ON")
+        sql(
+            replica.admin,
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST = %s, SOURCE_PORT = %s, SOURCE_USER = 'copy',"
+            " SOURCE_PASSWORD = 'copy', SOURCE_LOG_FILE = %s, SOURCE_LOG_POS = %s, GET_SOURCE_PUBLIC_KEY = 1",
+            *(*source.admin.hosts[0], log["Log_name"], log["File_size"]),
+        )
+        sql(source.admin, "CREATE USER copy IDENTIFIED BY 'copy'")
+        sql(source.admin, "GRANT REPLICATION SLAVE ON *.* TO copy")
+        sql(replica.admin, "START REPLICA")
+        accounts = receiver_accounts(source, source.create_database("receiver"))
+        await init(accounts.init)
+        sql(accounts.admin, business.TABLE)
+        promoted = replica.admin.with_database(accounts.admin.database)
+        both = replace(accounts.run, hosts=(*source.admin.hosts, *replica.admin.hosts))
+        variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": both.render(), "RECEIVER_AUTO_REPLAY": "1"}
+        async with (
+            ReceiverProcess("consume", variables=variables) as first,
+            ReceiverProcess("consume", variables=variables) as second,
+        ):
+            for process in (first, second):
+                await process.logged(message("consuming"))
+            tasks = await results(5)
+            log = sql(source.admin, "SHOW BINARY LOGS")[-1]
+            sql(replica.admin, "DO SOURCE_POS_WAIT(%s, %s, 20)", log["Log_name"], log["File_size"])
+            sql(replica.admin, "STOP REPLICA IO_THREAD")
+            tasks += await results(7)
+            source.control.kill()
+            assert len(events_in(dump(promoted))) == 5
+            for statement in ("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF"):
+                sql(replica.admin, statement)
+            tasks += await results(3)
+            await asyncio.to_thread(
+                wait_until, lambda: any(map(BACK, first.log + second.log)), "a replay", deadline_s=90
+            )
+        assert orders(promoted) == dict.fromkeys(tasks, 1)
