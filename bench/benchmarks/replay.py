@@ -1,4 +1,4 @@
-"""`receiver replay --missing` of 200,000 events: its speed compared with `consume`, its memory with that for a tenth."""
+"""`receiver replay --missing` of 200,000 events: speed compared with `consume`, memory with that for a tenth."""
 
 from __future__ import annotations
 
@@ -16,9 +16,6 @@ from orbit.sandbox.processes.child import end, spawn, tail
 if TYPE_CHECKING:
     from bench.harness.agent import Agent
     from bench.orbit import Orbit
-
-# The kernel's own count for a child begins with the memory of its parent.
-_WITH_PEAK = f"import atexit, sys\natexit.register(lambda: sys.stderr.write(open('/proc/self/status').read()))\n{START}"
 
 
 def measure(run: Run) -> None:
@@ -69,18 +66,20 @@ def _replay(orbit: Orbit, producer: Agent, count: int) -> Sample:
     begun = time.monotonic()
     with path.open("wb") as log:
         process = spawn(
-            [sys.executable, "-c", _WITH_PEAK, "replay", "--missing"],
+            [sys.executable, "-c", START, "replay", "--missing"],
             environ=orbit.environ | {"ORBIT_SUBSCRIPTION_ID": subscription_id},
             folder=ROOT,
             stderr=log,
         )
     try:
-        code = process.wait(timeout=1200)
+        peak = None
+        while (code := process.poll()) is None:
+            peak = re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process.pid}/status").read_text()) or peak
+            time.sleep(0.02)
         took_s = time.monotonic() - begun
     finally:
         end(process)
     ((stored,),) = orbit.sql(f"SELECT COUNT(*) FROM `{orbit.sandbox.receiver_dsn.database}`.receiver_inbox")
-    peak = re.search(r"^VmHWM:\s*(\d+) kB", path.read_text(), re.MULTILINE)
     if code or stored != count or peak is None:
         raise AgentFailed(f"the replay has stored {stored} of {count} events\n{tail(path)}")
     return Sample({"events/s": count / took_s}, facts={"MiB": int(peak[1]) / 1024})
