@@ -21,6 +21,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
+from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     Binding,
     BindSubscription,
@@ -130,6 +131,7 @@ __all__ = [
     "Event",
     "EventConsumer",
     "EventPage",
+    "EventTexts",
     "EventType",
     "EvidenceRecord",
     "Finish",
@@ -158,6 +160,9 @@ __all__ = [
     "Receipt",
     "RecoverySafety",
     "Refused",
+    "ReplayEntry",
+    "ReplayPage",
+    "ReplaySource",
     "Resolution",
     "ResolveTask",
     "RetryPolicy",

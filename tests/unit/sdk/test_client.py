@@ -210,6 +210,22 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         SUBSCRIPTION,
     ),
+    "list_replay": (
+        lambda client: client.list_replay(ID, after="7"),
+        "GET",
+        f"/v1/subscriptions/{ID}/events?source=acknowledged&after=7",
+        None,
+        None,
+        {"entries": [{"event_id": ID, "occurred_at": NOW}], "examined": 1},
+    ),
+    "read_events": (
+        lambda client: client.read_events(ID, [ID]),
+        "POST",
+        f"/v1/subscriptions/{ID}/events/read",
+        {"event_ids": [ID]},
+        None,
+        {"texts": [None]},
+    ),
     "pause_subscription": (
         lambda client: client.pause_subscription(ID),
         "POST",
