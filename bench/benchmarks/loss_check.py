@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from bench.harness.rounds import Run, Sample, Side
+from bench.harness.rounds import Run, Sample, Side, limits
 from bench.orbit import running_orbit
 from bench.receiver import running_receiver
 from orbit.mysql.lane import Lane
@@ -30,7 +30,7 @@ def measure(run: Run) -> None:
     """Drain a backlog, then check it."""
     events = run.scaled(10_000, least=60)
     with running_orbit(run) as orbit, orbit.agent("producer") as producer:
-        run.compare("backlog", Side("Orbit", lambda: _round(orbit, producer, events)))
+        run.compare("backlog", Side("Orbit", lambda: _round(orbit, producer, events)), limits(percent=3))
 
 
 def _round(orbit: Orbit, producer: Agent, count: int) -> Sample:
@@ -48,7 +48,7 @@ def _round(orbit: Orbit, producer: Agent, count: int) -> Sample:
     # Only old deliveries move the checkpoint.
     orbit.sql("UPDATE deliveries SET created_at = created_at - INTERVAL 1 HOUR")
     spent = orbit.call(lambda client: _check(orbit, client, count))
-    return Sample({"% of the backlog's CPU": 100 * sum(spent.values()) / backlog_ms}, spent)
+    return Sample({"percent": 100 * sum(spent.values()) / backlog_ms}, spent)
 
 
 async def _check(orbit: Orbit, client: OrbitClient, count: int) -> dict[str, float]:
