@@ -129,7 +129,7 @@ async def list_tasks(
     A position stays valid if its task changes its state. So a client can process a list page by page. Safe to cancel.
     """
     at, task_id = (_EPOCH, "") if after is None else after
-    wanted: dict[str, object]
+    wanted: dict[str, Any]
     if key is not None:
         statement, order = BY_KEY, "created_at"
         states = [one.value for one in TaskState if state in (None, one)]
