@@ -103,7 +103,8 @@ async def _finish(work: Run, index: Index, size: int) -> Position:
     with progress("reading", size) as shown:
         await work.read_inbox(position.begun, shown)
     with progress("reprocessing", index.count(position.after)) as shown:
-        while not position.finished:
+        while True:
             before, position = position, await work.step()
             shown(position.events - before.events)
-    return position
+            if position.finished:
+                return position

@@ -47,15 +47,18 @@ _LATE_COMMIT: Final = timedelta(minutes=10)
 """A row is visible at most so long after its `accepted_at`. A receiver gives a transaction 5 s."""
 
 _SCOPE: Final = ("consumer_name", "queue_id")
-_INBOX: Final = "FROM receiver_inbox WHERE consumer_name = %s AND queue_id = %s"
-_ROWS: Final = f"SELECT event_id, event, event_sha256, applied, accepted_at {_INBOX}"
+_WHERE: Final = "WHERE consumer_name = %s AND queue_id = %s"
+# With a user's index on `accepted_at`, MySQL may otherwise sort the whole inbox for each page.
+_ROWS: Final = (
+    f"SELECT event_id, event, event_sha256, applied, accepted_at FROM receiver_inbox FORCE INDEX (PRIMARY) {_WHERE}"  # noqa: S608 - constants
+)
 _NEXT: Final = Statement(f"{_ROWS} AND event_id > %s ORDER BY event_id LIMIT {_PAGE}", (*_SCOPE, "after"))
 _THESE: Final = Statement(f"{_ROWS} AND event_id IN (%s)", (*_SCOPE, "event_ids"))
 _NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
 # MySQL's JSON functions refuse numbers that a result may have. Members are sorted, so the event's own `key` is the
 # first in its text, and its `retry_of` and `task_id` are the last. Finding too much does no harm.
 _RELATED: Final = Statement(
-    f"SELECT event_id {_INBOX} AND accepted_at >= %s AND ("
+    f"SELECT event_id FROM receiver_inbox {_WHERE} AND accepted_at >= %s AND ("  # noqa: S608
     """SUBSTRING_INDEX(SUBSTRING(event, LOCATE('"key":"', event) + 7, 256), '"', 1) IN (%s)"""
     """ OR LEFT(SUBSTRING_INDEX(event, '"task_id":"', -1), 32) IN (%s)"""
     """ OR LEFT(SUBSTRING_INDEX(event, '"retry_of":"', -1), 32) IN (%s))""",
