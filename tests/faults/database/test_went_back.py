@@ -18,6 +18,7 @@ from receiver.loss.check import LossCheck
 from receiver.upkeep.pruned import note_pruned
 from tests.support.database.dump import dump, events_in, restore
 from tests.support.database.servers import receiver_accounts
+from tests.support.platform.clients import states
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver import business
 from tests.support.receiver.commands import ran
@@ -28,7 +29,6 @@ from tests.support.receiver.process import (
     message,
     receiver_variables,
     subscribe,
-    until_deliveries,
 )
 from tests.support.receiver.process import platform_rows as sql
 
@@ -54,7 +54,10 @@ def results(api, platform_dsn, variables):
     async def cause(count):
         subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
         tasks = [await cancelled_task(api) for _ in range(count)]
-        await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
+        # The node runs in this event loop, which polling with a blocking driver would starve.
+        async with asyncio.timeout(90), OrbitClient.from_environment(variables) as client:
+            while {state for state, _ in await states(client, subscription_id)} != {"ACKED"}:
+                await asyncio.sleep(0.1)
         older = "UPDATE deliveries SET created_at = created_at - INTERVAL 1 HOUR WHERE subscription_id = %s"
         sql(platform_dsn, older, subscription_id)
         return tasks
