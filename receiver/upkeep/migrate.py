@@ -121,7 +121,7 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
         ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_S})
         if not locked:
             raise MigrationRefused("another migration of this database is still running; wait until it has ended")
-    version = await _read_version(transaction, steps)
+    version = await _read_version(transaction)
     wanted = shapes_of(version, steps)
     found = await read_tables(transaction, wanted)
     if not found.keys() & SHAPES.keys():
@@ -139,10 +139,10 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
     return version
 
 
-async def _read_version(transaction: Transaction, steps: Sequence[Step]) -> int:
+async def _read_version(transaction: Transaction) -> int:
     """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
     version = 1
-    for step in steps:
+    for step in STEPS:
         for table in sorted(step.shapes.keys() - SHAPES.keys()):
             row = await transaction.fetch_one(_COMMENT, {"table": table})
             if row is None:
