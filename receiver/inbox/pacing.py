@@ -63,7 +63,7 @@ class PacedCommit(GroupCommit):
     """Groups the events of one store. `together` stores several in a transaction, and `single` one by itself."""
 
     def __init__(self, pool: LanePool, on_result: OnResult, together: Together, single: Single) -> None:
-        # A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another.
+        # A handler waits for each answer. With small groups side by side, MySQL works on one while it runs in another.
         super().__init__(pool, GroupLimits(commands=16, parallel=pool.size))
         self._on_result = on_result
         self._together: Any = together

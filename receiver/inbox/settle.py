@@ -113,7 +113,7 @@ async def settle(
             )
             outcome = _outcome(failure, in_doubt=course.doubt is not None)
             if not isinstance(decision, Again):
-                raise Undecided(failure, outcome, pause=isinstance(decision, Pause), started=course.started)
+                raise _given_up(store, failure, course, pause=isinstance(decision, Pause))
             facts = {
                 "outcome": str(outcome),
                 "event_id": event.event_id,
@@ -130,13 +130,21 @@ async def settle(
             else:
                 _log.warning("trying event again", **facts)
             if await _drained_within(draining, decision.delay_s):
-                raise Undecided(failure, outcome, pause=False, started=course.started)
+                raise _given_up(store, failure, course, pause=False)
     except asyncio.CancelledError as cancelled:
         if unconfirmed_behind(cancelled) is None and course.doubt is not None:
             raise cancelled from course.doubt
         raise
     finally:
         may_wait.reset(before)
+
+
+def _given_up(store: Store, failure: CommitUnconfirmed | NotCommitted, course: _Course, *, pause: bool) -> Undecided:
+    outcome = _outcome(failure, in_doubt=course.doubt is not None)
+    if failure.kind is Kind.RETRY and course.doubt is None and store.has_handler:
+        # Handlers of other events hold the user's rows. Waiting for them in MySQL costs no attempt either.
+        return Undecided(NoTurn(failure.errno, failure.kind, Stage.WORKING), outcome, pause=False, started=False)
+    return Undecided(failure, outcome, pause=pause, started=course.started)
 
 
 def _outcome(failure: CommitUnconfirmed | NotCommitted, *, in_doubt: bool) -> Outcome:

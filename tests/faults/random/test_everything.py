@@ -16,6 +16,7 @@ SEED = 1
 SECONDS = 90.0
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after_its_commit(tmp_path: Path) -> None:
     run = await chaos(SEED, SECONDS, tmp_path, print)

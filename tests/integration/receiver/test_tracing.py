@@ -6,8 +6,7 @@ import asyncio
 import json
 import signal
 from contextlib import ExitStack
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -175,7 +174,9 @@ async def test_a_task_keeps_a_valid_context_and_no_other_refuses_it(
     assert rows == [{"trace_context": kept}]
 
 
-async def test_the_receivers_handler_runs_in_its_events_span_although_events_share_a_transaction(spans: Spans) -> None:
+async def test_the_receivers_handler_runs_in_its_events_span_although_events_share_a_transaction(
+    spans: Spans, receiver
+) -> None:
     events = [an_event(1), an_event(2)]
 
     async def on_result(_: Transaction, event: Event) -> None:
@@ -185,7 +186,7 @@ async def test_the_receivers_handler_runs_in_its_events_span_although_events_sha
         for event in events:
             stack.enter_context(tracing.storage(event, table="inbox", consumer_name="view"))
         for event in events:
-            await call_handler(on_result, cast("Any", SimpleNamespace(failure=None)), event)
+            await receiver.lane().read(lambda tx, event=event: call_handler(on_result, tx, event), budget_s=30)
     parents = {span["name"]: span["parent_id"] for span in spans.ended()}
     stored = {span["attributes"]["messaging.message.id"]: span_id(span) for span in spans.ended()[2:]}
     assert [parents[f"own {event.event_id}"] for event in events] == [stored[event.event_id] for event in events]

@@ -59,7 +59,7 @@ def test_the_command_gets_the_variables_and_its_exit_code_counts(runs: Runs) -> 
     runs.nothing_is_left()
 
 
-def test_the_receivers_account_may_create_read_and_write_in_its_own_database_and_no_more(runs: Runs) -> None:
+def test_the_receivers_account_may_run_an_application_in_its_own_database_and_no_more(runs: Runs) -> None:
     gate = runs.folder / "here" / "gate"
     os.mkfifo(gate)
     process = runs.start("sh", "-c", 'echo "$ORBIT_RECEIVER_DSN"; read word < gate; exit 0')
@@ -70,9 +70,10 @@ def test_the_receivers_account_may_create_read_and_write_in_its_own_database_and
     gate.write_text("go\n")
 
     assert rest(process)[0] == 0
+    privileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER"
     assert grants == [
         f"GRANT USAGE ON *.* TO `{dsn.user}`@`%`",
-        f"GRANT SELECT, INSERT, UPDATE, CREATE ON `{dsn.database}`.* TO `{dsn.user}`@`%`",
+        f"GRANT {privileges} ON `{dsn.database}`.* TO `{dsn.user}`@`%`",
     ]
 
 

@@ -31,6 +31,7 @@ class Scripted:
         self.budgets: list[float] = []
         self.alone: list[bool] = []
         self.unconfirmed = 0
+        self.has_handler = False
 
     async def apply(self, event: Event, *, budget_s: float, alone: bool = False) -> Applied:
         self.budgets.append(budget_s)

@@ -84,7 +84,7 @@ def test_init_needs_the_database_alone() -> None:
         ("RECEIVER_NAME", "-leading"),
         ("RECEIVER_NAME", "a b"),
         ("RECEIVER_NAME", "naïve"),
-        ("RECEIVER_NAME", "a\n\n"),
+        ("RECEIVER_NAME", "a\nb"),
     ],
 )
 def test_a_wrong_variable_is_refused_by_name_and_never_shown(variables: dict[str, str], name: str, value: str) -> None:

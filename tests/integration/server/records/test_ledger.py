@@ -215,7 +215,9 @@ FILL = [
         " SHA2(i, 256), 'tasks:read', UTC_TIMESTAMP(6), NULL FROM numbers"
     ),
     (
-        "INSERT INTO subscriptions SELECT LPAD(i, 32, 'a'), LPAD(i MOD 50, 32, 'a'), REPEAT('a', 32), LPAD(i, 32, 'a'),"
+        "INSERT INTO subscriptions (subscription_id, namespace_id, application_id, queue_id, event_types,"
+        " enabled, window_size, attempt_budget, created_at, updated_at)"
+        " SELECT LPAD(i, 32, 'a'), LPAD(i MOD 50, 32, 'a'), REPEAT('a', 32), LPAD(i, 32, 'a'),"
         " 'task.cancelled', 1, 64, 10, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6) FROM numbers"
     ),
     (

@@ -187,3 +187,13 @@ async def test_nothing_is_tried_again_after_the_machine_has_slept_through_the_le
     with pytest.raises(Undecided):
         await run(script)
     assert len(script.budgets) == 1
+
+
+async def test_an_event_whose_handler_only_waited_for_locks_counts_as_not_started():
+    store = Scripted(LOCKED)
+    store.has_handler = True
+    draining = asyncio.Event()
+    draining.set()
+    with pytest.raises(Undecided) as undecided:
+        await settle(store, an_event(1), lease_until=float("inf"), draining=draining)
+    assert not undecided.value.started

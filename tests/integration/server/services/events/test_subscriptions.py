@@ -248,7 +248,9 @@ async def test_a_ledger_waits_for_a_subscription_that_is_being_created(
             await finish.wait()
             await tx.execute(
                 sql(
-                    "INSERT INTO subscriptions SELECT :new, q.namespace_id, c.application_id, q.queue_id,"
+                    "INSERT INTO subscriptions (subscription_id, namespace_id, application_id, queue_id, event_types,"
+                    " enabled, window_size, attempt_budget, created_at, updated_at)"
+                    " SELECT :new, q.namespace_id, c.application_id, q.queue_id,"
                     " 'task.cancelled', 1, 64, 10, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)"
                     " FROM queues q JOIN credentials c USING (queue_id) WHERE q.queue_id = :id"
                 ),
