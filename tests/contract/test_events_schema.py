@@ -29,6 +29,7 @@ from tests.support.wire.conversations import CONSUMER, NOW, QUEUE, SECRET, SESSI
 SCHEMA = Path(schemas.__file__).with_name("events.schema.json")
 CORPUS = SchemaCorpus(SCHEMA)
 EVENT = "#/$defs/event"
+TASK_MEMBERS = "#/$defs/taskMembers"
 DEFINITIONS = (CLIENT, SERVER, EVENT)
 HELLO_ID = ident(0xA0)
 
@@ -141,7 +142,7 @@ VERDICTS = Verdicts(CORPUS, code_accepts)
 def test_what_clients_send_is_closed_and_what_the_server_sends_can_grow() -> None:
     closed, opened = CORPUS.objects()
     assert closed == CORPUS.reached(CLIENT) & (closed | opened)
-    assert opened == (CORPUS.reached(SERVER) | {EVENT}) & (closed | opened)
+    assert opened == (CORPUS.reached(SERVER) | {EVENT, TASK_MEMBERS}) & (closed | opened)
     assert CORPUS.document["$schema"] == "https://json-schema.org/draft/2020-12/schema"
 
 
@@ -161,8 +162,25 @@ def test_schema_and_code_give_one_verdict_on_every_variant(definition: str) -> N
     assert not VERDICTS.disagreements(definition)[:5]
 
 
+def test_a_task_member_is_read_in_its_published_form_and_kept_as_unknown_in_any_other() -> None:
+    absent = {"key": None, "handler": None, "retry_of": None, "labels": {}}
+    plain = {name: value for name, value in json.loads(CANCELLED).items() if name not in absent}
+    instances = [one.instance for one in VERDICTS.variants(TASK_MEMBERS) if isinstance(one.instance, dict)]
+    seen = set()
+    for instance in [*instances, {"key": "k" * 128, "handler": "h" * 128}]:
+        members = {name: instance[name] for name in absent if name in instance}
+        assert CORPUS.accepts(EVENT, plain | members)
+        event = Event.parse(json.dumps(plain | members).encode())
+        for name, value in members.items():
+            good = CORPUS.accepts(TASK_MEMBERS, {name: value})
+            assert getattr(event, name) == (value if good else absent[name])
+            assert json.loads(event.text)[name] == value
+            seen.add((name, good))
+    assert len(seen) == 2 * len(absent)
+
+
 def test_every_keyword_of_the_schema_is_violated() -> None:
-    assert CORPUS.keywords - VERDICTS.violated(DEFINITIONS) == set()
+    assert CORPUS.keywords - VERDICTS.violated((*DEFINITIONS, TASK_MEMBERS)) == set()
     assert len(CORPUS.keywords) > 100
 
 

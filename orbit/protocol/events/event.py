@@ -8,7 +8,7 @@ same event, for example with a time in another time zone, or with an explicit `f
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
@@ -165,10 +165,10 @@ class Event:
             attempt_count=_count(data, "attempt_count", 0),
             max_attempts=_count(data, "max_attempts", 1),
             node=_code(data, "node"),
-            key=parse_key(data["key"], "event.key") if "key" in data else None,
-            handler=parse_name(data["handler"], "event.handler", max_length=128) if "handler" in data else None,
-            retry_of=parse_id(data["retry_of"], "event.retry_of") if "retry_of" in data else None,
-            labels=parse_labels(data["labels"], "event.labels") if "labels" in data else {},
+            key=_added(data, "key", parse_key),
+            handler=_added(data, "handler", lambda value, path: parse_name(value, path, max_length=128)),
+            retry_of=_added(data, "retry_of", parse_id),
+            labels=_added(data, "labels", parse_labels) or {},
             effect_uncertain=read_flag(data.get("effect_uncertain", False), "event.effect_uncertain"),
             text=text.decode(),
             sha256=hashlib.sha256(text).hexdigest(),
@@ -191,6 +191,14 @@ class Event:
             f"Event(event_id={self.event_id!r}, event_type={self.event_type!r}, queue_id={self.queue_id!r},"
             f" task_id={self.task_id!r}, task_version={self.task_version}, state={self.state!r})"
         )
+
+
+def _added(data: dict[str, Value], name: str, parse: Callable[[object, str], T]) -> T | None:
+    """Read a member that a release stored as unknown, with any value. In another form it stays in the text only."""
+    try:
+        return parse(data[name], f"event.{name}") if name in data else None
+    except InvalidValue:
+        return None
 
 
 def _model(kind: Any, value: object) -> object:

@@ -87,7 +87,7 @@ class SchemaCorpus:
                     found.add(at)
                     for index, inner in enumerate(value):
                         walk(inner, f"{at}/{index}")
-                elif key == "items":
+                elif key == "items" or (key == "additionalProperties" and value is not False):
                     walk(value, at)
                     found.add(at)
                 elif key in ASSERTIONS:
@@ -203,6 +203,8 @@ class SchemaCorpus:
                 yield from self._of_members(node[key], at, instance)
             elif key == "items":
                 yield from self._of_items(node, at, instance)
+            elif key == "additionalProperties" and node[key] is not False:
+                yield from self._of_values(node, at, instance)
             elif key in ASSERTIONS:
                 for changed in self._candidates(key, node, instance):
                     yield Variant(at if self._violates(node, key, at, changed) else None, changed)
@@ -225,6 +227,14 @@ class SchemaCorpus:
                 changed = [*instance[:index], inner.instance, *instance[index + 1 :]]
                 yield Variant(inner.violated, changed)
                 if self._violates(node, "items", at, changed):
+                    yield Variant(at, changed)
+
+    def _of_values(self, node: Any, at: str, instance: Any) -> Iterator[Variant]:
+        for name in sorted(instance.keys() - node.get("properties", {}).keys()):
+            for inner in self._variants(node["additionalProperties"], at, instance[name]):
+                changed = {**instance, name: inner.instance}
+                yield Variant(inner.violated, changed)
+                if self._violates(node, "additionalProperties", at, changed):
                     yield Variant(at, changed)
 
     def _of_members(self, properties: Any, at: str, instance: Any) -> Iterator[Variant]:
@@ -282,7 +292,7 @@ class SchemaCorpus:
         """Whether the keyword alone, or with the `properties` it refers to, refuses the instance."""
         alone = {key: node[key]}
         if key == "additionalProperties":
-            alone["properties"] = dict.fromkeys(node["properties"], True)
+            alone["properties"] = dict.fromkeys(node.get("properties", ()), True)
         return not self._valid(at, alone, instance)
 
     # --- Plumbing
