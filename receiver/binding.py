@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 DATABASE_ID: Final = "database_id"
 HANDLER: Final = "handler"
-REBIND: Final = "if the change is intended, run: receiver bind"
+REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
 OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
 UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
@@ -111,7 +111,7 @@ async def bind(
     bound, database = _binding(subscription), await read_database(lane, settings)
     _require(bound, database, settings)
     if database.unusable is not None:
-        _log.warning("no binding", reason=database.unusable, effect=UNNOTICED, todo=MIGRATE)
+        _log.warning("no binding", reason=database.unusable, effect=UNNOTICED, todo=f"{MIGRATE}, and restart")
         return bound
     handler, database_id = settings.handler is not None, database.database_id
     if database_id is None or handler != database.handler:

@@ -50,7 +50,7 @@ from receiver.demo import Demo, demo
 from receiver.inbox.groups import GroupedStore
 from receiver.install import AlreadyInstalled, init
 from receiver.service import Receiver
-from receiver.settings import load, load_consume, load_dsn
+from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn
 from receiver.subscribe import subscribe
 
 if TYPE_CHECKING:
@@ -244,7 +244,8 @@ def _subscribe(settings: Settings) -> None:
     print_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:
         say(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
-    say(f"next, run: ORBIT_SUBSCRIPTION_ID={subscription.subscription_id} receiver consume")
+    name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
+    say(f"next, run: {name}ORBIT_SUBSCRIPTION_ID={subscription.subscription_id} receiver consume")
 
 
 if __name__ == "__main__":

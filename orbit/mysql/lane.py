@@ -234,6 +234,7 @@ class Lane:
             raise
         await self._roll_back(transaction)
         self._admitted = True
+        self._used_at = idle_clock()  # or the new connection would count as idle, and be replaced
         return await self._begin(deadline)
 
     async def _perform(

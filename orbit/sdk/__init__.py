@@ -19,6 +19,7 @@ from __future__ import annotations
 from orbit.network.trust import ClientCertificate
 from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
+from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
@@ -103,6 +104,7 @@ from orbit.sdk.worker.lease import WorkerLease, WorkerResult
 
 __all__ = [
     "RESULT_EVENT_TYPES",
+    "AcknowledgedPage",
     "AssignedTask",
     "Assignment",
     "Attempt",
@@ -116,6 +118,7 @@ __all__ = [
     "Cancellation",
     "Cancelled",
     "Capability",
+    "Checkpoint",
     "ClientCertificate",
     "ConsumerCounts",
     "CreateSubscription",

@@ -14,10 +14,10 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import HTTPError, OrbitClient
+from orbit.sdk import HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
-from receiver.binding import check_binding
+from receiver.binding import bind, check_binding
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, fail, log_level_option, print_lines, read_settings, run, say
 from receiver.commands.show import IdArgument
@@ -76,6 +76,8 @@ def replay(
     stored = f"applied={done.applied} stale={done.stale} refused={done.refused}"
     skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
     print_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
+    if done.applied and settings.handler is None:
+        say("RECEIVER_HANDLER is not set; if your own tables need these results, run `receiver reprocess`")
     if done.pruned:
         say("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if done.gone:
@@ -89,7 +91,7 @@ def replay(
 async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry_run: bool) -> Replayed:
     async with OrbitClient(settings.url, settings.credentials) as client, replaying(client, settings) as work:
         subscription = await find_subscription(client, settings)
-        await _check_database(client, settings)
+        await _check_database(client, settings, subscription, dry_run=dry_run)
         pages = {}
         for selection in selections:
             try:
@@ -110,12 +112,14 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
     return work.counts
 
 
-async def _check_database(client: OrbitClient, settings: ConsumeSettings) -> None:
+async def _check_database(
+    client: OrbitClient, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
+) -> None:
     lane = Lane(settings.dsn, name="receiver-replay-check")
     try:
         for check in database_checks(lane, Store(lane, **arguments(settings))).values():
             await check()
-        await check_binding(client, lane, settings)
+        await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
         if settings.handler is not None:
             await check_handler_tables(lane)
     finally:

@@ -6,6 +6,8 @@ import signal
 import pytest
 
 from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
+from orbit.mysql.statement import Statement
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import not_found
@@ -160,3 +162,20 @@ async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_han
     assert sum(map(message("no binding"), process.log)) == 1
     with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
         await start(variables)
+
+
+async def test_a_new_connection_is_checked_once_and_then_used(receiver):
+    checked = []
+
+    async def session(transaction):
+        return await transaction.fetch(Statement("SELECT CONNECTION_ID()"))
+
+    async def admit(transaction):
+        checked.append(await session(transaction))
+
+    lanes = LanePool(receiver.dsns.run, 1, name="test")
+    try:
+        lanes.hosts.admit = admit
+        assert [await lanes.read(session, budget_s=5) for _ in range(2)] == checked * 2
+    finally:
+        await lanes.close()

@@ -12,6 +12,7 @@ import pytest
 from msgspec import Raw
 
 from orbit.protocol.http.tasks import (
+    BindSubscription,
     CreateSubscription,
     EventType,
     QueueLimits,
@@ -53,6 +54,7 @@ SUBSCRIPTION = {
     "created_at": NOW,
     "updated_at": NOW,
 }
+BINDING = {"name": "shop", "database_id": ID, "location": ID, "handler": True}
 DELIVERY = {
     "delivery_id": ID,
     "subscription_id": ID,
@@ -225,6 +227,30 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         {"event_ids": [ID]},
         None,
         {"texts": [None]},
+    ),
+    "bind_subscription": (
+        lambda client: client.bind_subscription(ID, BindSubscription(**BINDING)),
+        "POST",
+        f"/v1/subscriptions/{ID}/bind",
+        BINDING,
+        None,
+        SUBSCRIPTION | {"binding": BINDING},
+    ),
+    "rebind_subscription": (
+        lambda client: client.rebind_subscription(ID, BindSubscription(**BINDING)),
+        "POST",
+        f"/v1/subscriptions/{ID}/rebind",
+        BINDING,
+        None,
+        SUBSCRIPTION | {"binding": BINDING},
+    ),
+    "list_acknowledged": (
+        lambda client: client.list_acknowledged(ID),
+        "POST",
+        f"/v1/subscriptions/{ID}/acknowledged",
+        {"after": 0, "at_ms": 0, "open": []},
+        None,
+        {"event_ids": [ID], "checkpoint": {"after": 1}},
     ),
     "pause_subscription": (
         lambda client: client.pause_subscription(ID),

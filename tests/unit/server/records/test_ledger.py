@@ -16,7 +16,8 @@ ROOT = Path(orbit.server.__file__).parent
 GUARDED = ("tasks", "events", "deliveries")
 _VERBS = {"insert": "insert", "update": "update", "delete": "delete", "InsertRows": "insert", "UpdateRows": "update"}
 _TEXT = re.compile(
-    r"\s*(INSERT|REPLACE|UPDATE|DELETE|TRUNCATE)\b.*?\b(tasks|events|deliveries)\b", re.IGNORECASE | re.DOTALL
+    r"\s*(INSERT|REPLACE|UPDATE|DELETE|TRUNCATE)\b(?:(?!\bSELECT\b).)*?\b(tasks|events|deliveries)\b",
+    re.IGNORECASE | re.DOTALL,
 )
 
 
