@@ -51,12 +51,17 @@ lint: $(installed) ## Check style, types and imports between packages
 	@mypy
 	@lint-imports
 
+# Tests start hundreds of processes. Where PYTHONDONTWRITEBYTECODE is set, each would compile the project again.
+.PHONY: bytecode
+bytecode: $(installed)
+	@python -m compileall -q orbit receiver toxiproxy tests/support
+
 .PHONY: test
-test: $(installed) ## Run the tests on a real MySQL, four files at a time
+test: bytecode ## Run the tests on a real MySQL, four files at a time
 	@pytest $(parallel) -m 'not long'
 
 .PHONY: test-long
-test-long: $(installed) ## Run the tests that take too long for `make test`
+test-long: bytecode ## Run the tests that take too long for `make test`
 	@pytest $(parallel) -m long
 
 # The files are not named test_*.py, so that `make test` needs no git history.
@@ -127,7 +132,7 @@ SECONDS ?= 60
 ONLY ?=
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill
+chaos: bytecode ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill
 	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)"
 
 .PHONY: failover

@@ -96,6 +96,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
     async with ReceiverProcess("consume", variables=variables) as process:
         await consumed(4, api, platform_dsn, variables)
         backup = {"receiver_inbox": receiver.inbox(), "receiver_task_views": receiver.views()}
+        backup["receiver_state"] = receiver.sql("SELECT * FROM receiver_state")
         (late,) = await consumed(1, api, platform_dsn, variables)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
@@ -106,7 +107,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
         for table, rows in backup.items():
             for row in rows:
                 restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
-        elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render()}
+        elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render(), "RECEIVER_AUTO_REPLAY": "0"}
         assert (await ran("verify", variables=elsewhere))[:2] == (0, [])
         async with ReceiverProcess("consume", variables=elsewhere) as process:
             await process.logged(message("event applied"), count=2)
