@@ -27,7 +27,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
 
     published = (await api.http.get("/openapi.json")).json()
 
-    assert published == document(ENDPOINTS)
+    assert published == json.loads(json.dumps(document(ENDPOINTS)))
     assert published["openapi"] == "3.1.0"
     assert list(OpenAPIV31SpecValidator(published).iter_errors()) == []
     assert {(method.upper(), path) for path, item in published["paths"].items() for method in item} == {

@@ -80,7 +80,7 @@ def instance(conversation: Conversation) -> dict[str, str]:
 
 
 async def test_a_task(node: Node, api: Api, credentials: dict[str, Any]) -> None:
-    await api.submit(payload={"text": "  Hello Orbit  "})
+    await api.submit("order-17", payload={"text": "  Hello Orbit  "})
     names = Names({QUEUE: api.queue_id, **instance(A_TASK)})
     async with worker_client.socket(node.base_url, credentials["token"]) as connection:
         await Talk(connection, names).hold(A_TASK)
@@ -92,7 +92,9 @@ async def test_a_lost_answer_and_the_same_process_connected_again(
     node: Node, api: Api, credentials: dict[str, Any]
 ) -> None:
     retry = {"max_attempts": 3, "initial_delay_ms": 1, "max_delay_ms": 1, "attempt_timeout_ms": 10_000}
-    made = await api.submit(payload={"text": "  safe retry  "}, priority=5, concurrency_key="customer:42", retry=retry)
+    made = await api.submit(
+        "order-17", payload={"text": "  safe retry  "}, priority=5, concurrency_key="customer:42", retry=retry
+    )
     task_id = made.json()["task"]["task_id"]
     # The tokens of a key are counted from 1 in each queue.
     names = Names({QUEUE: api.queue_id, "17": "1", "18": "2", **instance(LOST)})
@@ -155,8 +157,8 @@ async def test_a_consumer(node: Node, api: Api, credentials: dict[str, Any], mon
     returned = next(frame["body"]["deliveries"] for _, frame in CONSUMED if frame["type"] == "event.release")
     capacity = next(frame for _, frame in CONSUMED if frame["type"] == "consumer.capacity")
 
-    async def cancel() -> None:
-        await api.cancel((await api.submit()).json()["task"]["task_id"])
+    async def cancel(key: str | None = None) -> None:
+        await api.cancel((await api.submit(key)).json()["task"]["task_id"])
 
     async def two_more() -> None:
         for proof in returned:
@@ -189,7 +191,7 @@ async def test_a_consumer(node: Node, api: Api, credentials: dict[str, Any], mon
     async with events_client.socket(node.base_url, token) as connection:
         talk = Talk(connection, names)
         steps = {
-            "f0000000000000000000000000000002": cancel,
+            "f0000000000000000000000000000002": lambda: cancel("order-17"),
             "f0000000000000000000000000000004": two_more,
             "f0000000000000000000000000000005": defect,
         }
