@@ -43,7 +43,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Acknowledged events are missing. To bring them back: receiver replay --missing"
+          summary: "Acknowledged events are missing. Run `receiver replay --missing` to bring them back."
           runbook_url: "docs/operations.md#receivereventsmissing"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
