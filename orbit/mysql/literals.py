@@ -30,6 +30,8 @@ def literal(value: Plain) -> str:
 
     Raises Unsendable for an unpaired surrogate, NaN and infinity, and TypeError for any other type.
     """
+    if type(value) is str and value.isascii():  # nearly all values: ids, digests, JSON
+        return "'" + value.replace("'", "''") + "'"
     write = _BY_TYPE.get(type(value))
     if write is not None:
         return write(value)

@@ -119,8 +119,8 @@ class RepeatedRow:
 
     def _write(self, rows: Sequence[Row]) -> str:
         _some(rows)
-        written = (self._row % tuple(_value(self._convert, row, name) for name in self._names) for row in rows)
-        return f"{self._head} VALUES {', '.join(written)}{self._tail}"
+        values = [_value(self._convert, row, name) for row in rows for name in self._names]
+        return f"{self._head} VALUES {', '.join([self._row] * len(rows)) % tuple(values)}{self._tail}"
 
 
 def _closing(text: str) -> int:
