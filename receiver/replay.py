@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import NotCommitted
+from orbit.mysql.errors import NotCommitted, Stage
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
@@ -24,6 +24,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.binding import admit
 from receiver.handler import call_handler
 from receiver.inbox import state
 from receiver.inbox.groups import GroupedStore
@@ -106,6 +107,8 @@ async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIter
         # A slow handler can occupy all of those.
         aside = LanePool(settings.dsn, 1, name="receiver-replay-aside")
         stack.push_async_callback(aside.close)
+        if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
+            lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
         store = GroupedStore(lanes, **scope, on_result=handler)
         stack.push_async_callback(store.close, within_s=0)
         yield Replay(client, settings.subscription_id, store, aside, scope)
@@ -249,7 +252,7 @@ class Replay:
         except EventRefused as error:
             await self._refuse(entry, event, error.outcome, error)
         except Undecided as error:
-            if isinstance(error.failure, NoTurn):
+            if isinstance(error.failure, NoTurn) and error.failure.stage is Stage.OPENING:  # not a lock that stays
                 return False
             if error.outcome is not Outcome.INVALID:
                 raise error.failure from None

@@ -24,7 +24,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "A receiver cannot store events, because of its database."
+          summary: "A receiver cannot store events, because of its database or its handler."
           runbook_url: "docs/operations.md#receivercannotstore"
       - alert: ReceiverCommitsUnconfirmed
         expr: receiver_oldest_unconfirmed_seconds > 300

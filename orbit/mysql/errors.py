@@ -198,8 +198,8 @@ def classify(stage: Stage, errno: int | None) -> Kind:
     return Kind.RECONNECT if 2000 <= errno <= 2999 else Kind.BACK_OFF
 
 
-_OWN_LIMITS: Final = frozenset({1038, 3024})
-"""The statement itself needs too much memory for sorting, or more time than its hint allows."""
+_OWN_LIMITS: Final = frozenset({1038, 1197, 3024})
+"""The statement itself needs too much memory for sorting or for the binary log, or more time than its hint allows."""
 
 
 def classify_application(errno: int | None) -> Kind:

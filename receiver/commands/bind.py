@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -14,9 +16,11 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from receiver.binding import OLDER_NODE, rebind
 from receiver.commands.run import print_lines, read_settings, run, say
-from receiver.consume import find_subscription
+from receiver.consume import find_subscription, scope
+from receiver.inbox.store import Store
 from receiver.settings import load_consume
-from receiver.startup import check_at_start
+from receiver.startup import CALL_S, check_at_start
+from receiver.upkeep.pruned import note_pruned
 
 if TYPE_CHECKING:
     from orbit.sdk import Binding
@@ -41,7 +45,12 @@ async def _bind(settings: ConsumeSettings) -> None:
         stack.push_async_callback(lane.close)
         before = (await find_subscription(client, settings)).binding
         await check_at_start(lane)
+        others = await Store(lane, **scope(settings), on_result=None).other_names()
         bound = await rebind(client, lane, settings)
+        if before is not UNSET and before.handler and before.name in others:
+            # The new name's inbox is empty, but the user's tables are not. A repair would double their rows.
+            await lane.run(partial(note_pruned, scope=scope(settings), until=datetime.now(UTC)), budget_s=CALL_S)
+            say(f"earlier results were handled as {before.name}; a replay skips them like pruned ones")
     if bound is None:
         say(f"{OLDER_NODE}; the database has only recorded whether there is a handler")
         return

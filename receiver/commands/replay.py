@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from msgspec import UNSET
 
 from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
@@ -14,10 +15,10 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import HTTPError, OrbitClient, Subscription
+from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
-from receiver.binding import bind, check_binding
+from receiver.binding import BindingRefused, bind, check_binding
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, fail, log_level_option, print_lines, read_settings, run, say
 from receiver.commands.show import IdArgument
@@ -117,8 +118,17 @@ async def _check_database(
 ) -> None:
     lane = Lane(settings.dsn, name="receiver-replay-check")
     try:
-        for check in database_checks(lane, Store(lane, **arguments(settings))).values():
+        store = Store(lane, **arguments(settings))
+        for check in database_checks(lane, store).values():
             await check()
+        if subscription.binding is UNSET and (others := await store.other_names()):
+            # Nothing else would notice a forgotten name, and the handler would get every result again.
+            acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
+            if acknowledged.deliveries:
+                raise BindingRefused(
+                    f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name};"
+                    " correct RECEIVER_NAME, or confirm it with: receiver bind"
+                )
         await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
         if settings.handler is not None:
             await check_handler_tables(lane)

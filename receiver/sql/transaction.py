@@ -98,8 +98,8 @@ class Call:
         return session
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> CursorResult[Any]:
-        if isinstance(parameters, Mapping):
-            parameters = {name: _value(statement, name, value) for name, value in parameters.items()}
+        rows = [parameters] if isinstance(parameters, Mapping) else parameters
+        parameters = [{name: _value(statement, name, value) for name, value in row.items()} for row in rows]
         try:
             return self._connection.execute(_text(statement) if isinstance(statement, str) else statement, parameters)
         except DBAPIError as error:

@@ -93,7 +93,7 @@ FAILURES: Final = (
         "ReceiverCannotStore",
         {"receiver_outage": "0x30 1x60"},
         33,
-        "A receiver cannot store events, because of its database.",
+        "A receiver cannot store events, because of its database or its handler.",
     ),
     Failure(
         "ReceiverCommitsUnconfirmed",
@@ -111,7 +111,7 @@ FAILURES: Final = (
         "ReceiverEventsMissing",
         {"receiver_missing_events": "0x30 3x60"},
         32,
-        "Acknowledged events are missing. To bring them back: receiver replay --missing",
+        "Acknowledged events are missing. Run `receiver replay --missing` to bring them back.",
     ),
     Failure(
         "ReceiverQuarantineOpen",

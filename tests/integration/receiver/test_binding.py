@@ -179,3 +179,19 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
         assert [await lanes.read(session, budget_s=5) for _ in range(2)] == checked * 2
     finally:
         await lanes.close()
+
+
+async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(variables, receiver, api, platform_dsn):
+    receiver.sql(TABLE)
+    subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
+    await cancelled_task(api)
+    async with ReceiverProcess("consume", variables=variables | NAME | HANDLER):
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
+    renamed = await ran("bind", "replay --missing", variables=variables | HANDLER | {"RECEIVER_NAME": "store"})
+    assert [answer.code for answer in renamed] == [0, 0]
+
+    with admin_cursor(platform_dsn) as cursor:
+        cursor.execute("UPDATE subscriptions SET binding = NULL WHERE subscription_id = %s", [subscription_id])
+    (forgotten,) = await ran("replay --missing", variables=variables | HANDLER)
+    assert (forgotten.code, "RECEIVER_NAME" in forgotten.said[-1]) == (1, True)
+    assert receiver.sql("SELECT results FROM orders") == [{"results": 1}]

@@ -182,6 +182,8 @@ async def test_strings_take_lists_and_store_times_in_utc(lane):
         for sql in ("SELECT 'b''' IN (:all)", "SELECT 'b''' IN :all", text("SELECT 'b''' IN (:all)")):
             assert await tx.fetch(sql, {"all": ["a", "b'"]}) == [(1,)]
         assert await tx.fetch("SELECT HOUR(:noon)", {"noon": noon}) == [(4,)]
+        await tx.execute("INSERT INTO notes VALUES (HOUR(:noon) + :n)", [{"noon": noon, "n": n} for n in (0, 1)])
+        assert await tx.fetch("SELECT name FROM notes ORDER BY name") == [("4",), ("5",)]
 
     assert (await apply(lane, handler)).applied
 
