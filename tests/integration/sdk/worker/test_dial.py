@@ -98,7 +98,9 @@ async def test_a_refused_upgrade_is_an_http_error(status: int, code: ErrorCode) 
 async def test_what_answers_in_orbits_place_is_no_refusal(status: int) -> None:
     async with FakeWorkers() as orbit, orbit.client() as client:
         orbit.refuse_upgrades.append((status, None))
-        error = await failure(client.dial_worker(orbit.registration()), ProxyError)
+        error = await failure(
+            client.dial_worker(orbit.registration()), ProxyError if status >= 300 else InvalidResponse
+        )
         assert (error.temporary, error.outcome_unknown) == (True, False)
         assert str(error) == f"status {status}, no content type, is not an answer from Orbit"
     assert left() == []
