@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
 from pymysql.constants import CLIENT, CR, SERVER_STATUS
@@ -26,7 +26,7 @@ from orbit.network.connect import connect
 
 with user_named():
     import aiomysql
-    from aiomysql.connection import EOFPacketWrapper, MySQLResult, _open_connection
+    from aiomysql.connection import EOFPacketWrapper, MySQLResult, _open_connection, _open_unix_connection
 
 _QUIT: Final = b"\x01\x00\x00\x00\x01"
 """COM_QUIT: length 1, sequence 0, command 1. The server answers by closing."""
@@ -41,6 +41,7 @@ _ERROR: Final = b"\xff"
 _END: Final = 0xFE
 _END_BYTES: Final = 9
 """A row can also begin with the byte `_END`, but is then longer."""
+_DOUBLES_QUOTES: Final = SERVER_STATUS.SERVER_STATUS_NO_BACKSLASH_ESCAPES
 _KEEPALIVE_IDLE_S: Final = 5
 _KEEPALIVE_INTERVAL_S: Final = 2
 _KEEPALIVE_PROBES: Final = 3
@@ -92,7 +93,8 @@ class _Result(MySQLResult):  # type: ignore[misc]  # - aiomysql ships no types
         end = EOFPacketWrapper(packet)
         self.warning_count = end.warning_count
         self.has_next = end.has_next
-        self.server_status = end.server_status
+        # OceanBase only sets this flag in OK packets. A statement that returns rows cannot change the mode.
+        self.server_status = end.server_status & ~_DOUBLES_QUOTES | self.connection.server_status & _DOUBLES_QUOTES
         return True
 
 
@@ -104,7 +106,9 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     application: Application | None = None
     """Known once the connection has been prepared for a user's statements."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, *, password: str = "", **options: Any) -> None:
+        # The driver encodes the password as latin-1 in every kind of login. This makes it send the bytes of UTF-8.
+        options["password"] = password.encode(errors="surrogateescape").decode("latin-1")
         # Like SQLAlchemy, use FOUND_ROWS: an UPDATE counts the matched rows. Triggers could influence the changed rows.
         super().__init__(client_flag=CLIENT.FOUND_ROWS, **options)
         # Allow only one statement in a text, so that a text cannot contain a second statement such as COMMIT.
@@ -116,9 +120,11 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         This replaces the driver's `_connect`, which never tries a second address of the host.
         """
         try:
-            link = await connect(self._host, self._port)
-            self._reader, self._writer = await _open_connection(sock=link)
-            self.host_info = f"socket {self._host}:{self._port}"
+            if self._unix_socket:
+                self._reader, self._writer = await _open_unix_connection(self._unix_socket)
+                self._secure = True  # as with TLS, the server expects the password without RSA
+            else:
+                self._reader, self._writer = await _open_connection(sock=await connect(self._host, self._port))
             self._next_seq_id = 0
             await self._get_server_information()
             await self._request_authentication()
@@ -154,7 +160,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     @property
     def doubles_quotes(self) -> bool:
         """Return whether the session uses NO_BACKSLASH_ESCAPES. `literals` needs this mode."""
-        return bool(self.server_status & SERVER_STATUS.SERVER_STATUS_NO_BACKSLASH_ESCAPES)
+        return bool(self.server_status & _DOUBLES_QUOTES)
 
     @property
     def lost(self) -> bool:
@@ -171,7 +177,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         Safe to cancel: the connection is always closed.
         """
         writer = self._writer
-        if writer is None:
+        if writer is None or self.lost:
+            self.drop()  # uvloop raises RuntimeError for a write after a reset
             return
         self._writer = self._reader = None
         writer.write(_QUIT)
@@ -192,13 +199,21 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
 
     def watch_link(self, unacknowledged_s: float) -> None:
         """Let the kernel detect a dead connection within seconds (tcp(7)). By default, this takes hours."""
+        if self._unix_socket:
+            return
         assert self._writer is not None
         link = self._writer.transport.get_extra_info("socket")
-        if sys.platform == "linux":
-            link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_IDLE_S)
-            link.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(unacknowledged_s * 1000))
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_INTERVAL_S)
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
+        options = {
+            "TCP_KEEPIDLE": _KEEPALIVE_IDLE_S,
+            "TCP_KEEPALIVE": _KEEPALIVE_IDLE_S,  # its name on macOS
+            "TCP_KEEPINTVL": _KEEPALIVE_INTERVAL_S,
+            "TCP_KEEPCNT": _KEEPALIVE_PROBES,
+            "TCP_USER_TIMEOUT": int(unacknowledged_s * 1000),
+        }
+        for name, value in options.items():
+            # Where the system lacks an option, the deadlines of statements still find a dead connection.
+            with suppress(AttributeError, OSError):
+                link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     async def read_data(self) -> bytes:
         """Read the content of the next packet. Raises the error that it contains."""

@@ -1,0 +1,31 @@
+"""Logging in and leaving, with the passwords and systems that people have."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import replace
+
+import pytest
+
+from orbit.mysql.dsn import SSLMode, SSLOptions
+from tests.support.database.lanes import PATIENCE_S, LaneBench, inserting
+
+
+@pytest.mark.parametrize("mode", [SSLMode.DISABLED, SSLMode.REQUIRED])
+@pytest.mark.parametrize("plugin", ["caching_sha2_password", "sha256_password"])
+@pytest.mark.parametrize("password", ["pässwort", "密码"])
+async def test_a_password_is_sent_as_utf_8(bench: LaneBench, password: str, plugin: str, mode: SSLMode) -> None:
+    bench.sql(f"ALTER USER %s IDENTIFIED WITH {plugin} BY %s", bench.dsn.user, password)
+    dsn = replace(bench.dsn, password=password, ssl=SSLOptions(mode=mode))
+    for login in ("full", "cached"):
+        await bench.lane(dsn=dsn).run(inserting(login), budget_s=PATIENCE_S)
+    assert bench.ids() == ["cached", "full"]
+
+
+@pytest.mark.parametrize("name", ["TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT"])
+async def test_each_tcp_option_is_optional(bench: LaneBench, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(socket, name, 9999, raising=False)
+    await bench.lane().run(inserting("refused"), budget_s=PATIENCE_S)
+    monkeypatch.delattr(socket, name)
+    await bench.lane().run(inserting("unknown"), budget_s=PATIENCE_S)
+    assert bench.ids() == ["refused", "unknown"]
