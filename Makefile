@@ -1,6 +1,7 @@
 # Needs make, git and Python 3.11 or newer. `make` lists what can be done.
 
-SHELL := /bin/sh
+# With /bin/sh, make starts simple commands itself, and the make of macOS then ignores the PATH that is set below.
+SHELL := /usr/bin/env sh
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
@@ -19,7 +20,7 @@ export PATH := $(CURDIR)/$(venv)/bin:$(PATH)
 
 .PHONY: help
 help: ## List these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9.-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: venv
 venv: $(installed) ## Create .venv from requirements.lock, again whenever the lock changes
@@ -27,7 +28,7 @@ venv: $(installed) ## Create .venv from requirements.lock, again whenever the lo
 # Only the programs may print on stdout, because `make demo` must end with their lines.
 $(locked): requirements.lock
 	@if [ -z "$(PYTHON)" ] || ! $(PYTHON) $(new_enough) 2>/dev/null; then \
-	  echo "This needs Python 3.11 or newer with venv (on Debian: python3-venv). Not usable:" \
+	  echo "This needs Python 3.11 or newer with venv (apt-get install python3-venv, brew install python). Not usable:" \
 	    "$(or $(PYTHON),$(candidates)). Set PYTHON=/path/to/python." >&2; \
 	  exit 1; \
 	fi
@@ -90,6 +91,12 @@ test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with
 	  tests/integration/receiver/test_alembic.py tests/integration/receiver/test_library.py \
 	  tests/integration/receiver/inbox tests/integration/server/records/test_migrate.py \
 	  tests/integration/server/services/tasks/test_review_to_view.py
+
+# The sandbox asks each server for its version, and refuses any other.
+.PHONY: test-mysql-8.4
+test-mysql-8.4: bytecode ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
+	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox \
+	  tests/integration/server/records/test_migrate.py
 
 .PHONY: openapi
 openapi: $(installed) ## Write docs/openapi.json again, after a change of the HTTP operations

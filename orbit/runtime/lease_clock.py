@@ -8,6 +8,7 @@ clock equals `time.monotonic()`.
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -22,10 +23,12 @@ _NOISE_S: Final = 0.001
 
 def _clock() -> Callable[[], float]:
     try:
-        time.clock_gettime(time.CLOCK_BOOTTIME)
-    except (AttributeError, OSError):  # another system than Linux, or an emulated one
+        # On macOS, this one goes on during sleep, at the rate of time.monotonic().
+        clock = getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME")
+        time.clock_gettime(clock)
+    except (AttributeError, OSError):  # another system, or an emulated one
         return time.monotonic
-    return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    return partial(time.clock_gettime, clock)
 
 
 _boottime = _clock()

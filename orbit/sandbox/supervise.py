@@ -62,7 +62,7 @@ class Signals:
         """Pass on all signals to the guard of a command, also those since `running()`."""
         self._command = process
         for number in self.received:
-            process.send_signal(signal.SIGRTMIN + number)
+            process.send_signal(guard.RELAYED_AS[number])
 
     def ending(self) -> None:
         """From now on, ignore signals: the clean-up has its own deadlines and must not be interrupted."""
@@ -76,7 +76,7 @@ class Signals:
             case _Stage.RUNNING:
                 self.received.append(signal.Signals(number))
                 if self._command is not None:
-                    self._command.send_signal(signal.SIGRTMIN + number)
+                    self._command.send_signal(guard.RELAYED_AS[number])
             case _Stage.ENDING:
                 pass
 
@@ -93,7 +93,7 @@ def run_command(command: Sequence[str], sandbox: Sandbox, signals: Signals) -> i
     finally:
         signals.ending()
     # If a signal comes before the guard can handle it, it ends the guard, and there is no command yet.
-    return status if status >= 0 else 128 + (-status) % signal.SIGRTMIN
+    return status if status >= 0 else 128 + guard.RELAYED_FOR.get(-status, -status)
 
 
 def stay(signals: Signals, failed: Callable[[], str | None]) -> str | None:

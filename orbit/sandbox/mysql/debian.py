@@ -4,6 +4,8 @@ Stable Debian has only MariaDB, but the unstable suite has MySQL. apt downloads 
 cache and an empty dpkg status, so it neither reads nor changes the system's packages and needs no root. It checks the
 signatures with Debian's archive keyring, and uses the mirror that is already configured on this machine. The program
 runs with the dynamic loader from the same folder, because its libraries are newer than those of the machine.
+
+Ubuntu has the same package, but up to 24.04 only as MySQL 8.0. There it comes from a newer release on Ubuntu's mirror.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orbit.sandbox.errors import SandboxError
+from orbit.sandbox.mysql.systems import system_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -25,13 +28,25 @@ if TYPE_CHECKING:
 
 FOLDER = "programs/debian"
 PACKAGE = "mysql-server-core"
-SUITE = "sid"
 DOWNLOAD_DEADLINE_S = 900.0
-# Debian's archive keys, as installed by the package debian-archive-keyring. Newer releases use the name .pgp.
-_KEYRINGS = ("debian-archive-keyring.pgp", "debian-archive-keyring.gpg")
 _KEYRING_FOLDER = Path("/usr/share/keyrings")
 _UPDATE_URI = re.compile(r"'([a-z+]+://[^']+?)/dists/[^']+/InRelease'")
 _INDEX_FORMAT = "$(SITE)|$(ORIGIN)|$(LABEL)"
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """A distribution's archive, with a suite that has MySQL 8.4 or newer."""
+
+    origin: str
+    suite: str
+    components: str
+    keyring_package: str
+    mirror_paths: tuple[str, ...]
+
+
+DEBIAN = Archive("Debian", "sid", "main", "debian-archive-keyring", ("/debian",))
+UBUNTU = Archive("Ubuntu", "resolute", "main universe", "ubuntu-keyring", ("/ubuntu", "/ubuntu-ports"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +57,17 @@ class AptFacts:
     keyring: Path | None
     architecture: str
     mirrors: tuple[str, ...]
+    archive: Archive = DEBIAN
 
     def obstacle(self) -> str | None:
         """Why this way cannot work here, or None if it can be tried."""
         if self.missing_programs:
             return f"{' and '.join(self.missing_programs)} not found: not a Debian machine"
         if self.keyring is None:
-            return f"no {_KEYRINGS[1]} in {_KEYRING_FOLDER}; the package debian-archive-keyring has it"
+            name, package = self.archive.origin.lower(), self.archive.keyring_package
+            return f"no {name}-archive-keyring.gpg in {_KEYRING_FOLDER}; the package {package} has it"
         if not self.mirrors:
-            return "apt on this machine has no Debian mirror configured"
+            return f"apt on this machine has no {self.archive.origin} mirror configured"
         return None
 
 
@@ -60,24 +77,28 @@ def read_facts(environ: Mapping[str, str]) -> AptFacts:
     missing = tuple(name for name in ("apt-get", "dpkg", "dpkg-deb") if shutil.which(name, path=places) is None)
     if missing:
         return AptFacts(missing, None, "", ())
-    keyring = next((path for name in _KEYRINGS if (path := _KEYRING_FOLDER / name).is_file()), None)
+    archive = UBUNTU if "ubuntu" in system_names() else DEBIAN
+    # Newer releases use the name .pgp.
+    keyrings = (_KEYRING_FOLDER / f"{archive.origin.lower()}-archive-keyring.{kind}" for kind in ("pgp", "gpg"))
+    keyring = next((path for path in keyrings if path.is_file()), None)
     mirrors = pick_mirrors(
         _output(["apt-get", "indextargets", "--format", _INDEX_FORMAT]),
         _output(["apt-get", "--print-uris", "update"]),
+        archive,
     )
-    return AptFacts((), keyring, _output(["dpkg", "--print-architecture"]).strip(), mirrors)
+    return AptFacts((), keyring, _output(["dpkg", "--print-architecture"]).strip(), mirrors, archive)
 
 
-def pick_mirrors(index_targets: str, update_uris: str) -> tuple[str, ...]:
-    """Return the machine's Debian mirrors, best first, without duplicates.
+def pick_mirrors(index_targets: str, update_uris: str, archive: Archive = DEBIAN) -> tuple[str, ...]:
+    """Return the machine's mirrors of this archive, best first, without duplicates.
 
     `index_targets` has lines `site|origin|label` for apt's downloaded indexes. It is empty if `apt-get update` never
     ran, as in a new container. `update_uris` is the output of `apt-get --print-uris update`. It always has content, but
-    no origin. A Debian mirror is then recognised by a path that ends in /debian.
+    no origin. A mirror is then recognised by the end of its path.
     """
     known = [line.split("|") for line in index_targets.splitlines() if line.count("|") == 2]
-    sites = [site for site, origin, label in known if origin == label == "Debian"]
-    sites += [site for site in _UPDATE_URI.findall(update_uris) if site.endswith("/debian")]
+    sites = [site for site, origin, label in known if origin == label == archive.origin]
+    sites += [site for site in _UPDATE_URI.findall(update_uris) if site.endswith(archive.mirror_paths)]
     return tuple(dict.fromkeys(site.rstrip("/") for site in sites))
 
 
@@ -93,12 +114,12 @@ def install(
     obstacle = facts.obstacle()
     if obstacle is not None or facts.keyring is None:
         raise SandboxError(obstacle or "no keyring")
-    on_progress(f"downloading {package} from Debian {SUITE} (about {size}, only once)")
+    on_progress(f"downloading {package} from {facts.archive.origin} {facts.archive.suite} (about {size}, only once)")
     failures = []
     for mirror in facts.mirrors:
         work = folder / "apt"
         try:
-            packages = _download(work, mirror, facts.keyring, facts.architecture, package)
+            packages = _download(work, mirror, facts, package)
             on_progress(f"unpacking {len(packages)} packages")
             for archive in packages:
                 _run(["dpkg-deb", "--extract", archive, folder])
@@ -111,12 +132,13 @@ def install(
     raise SandboxError("; ".join(failures))
 
 
-def _download(work: Path, mirror: str, keyring: Path, architecture: str, package: str) -> list[Path]:
+def _download(work: Path, mirror: str, facts: AptFacts, package: str) -> list[Path]:
     for part in ("lists/partial", "cache/archives/partial", "state"):
         (work / part).mkdir(parents=True)
     (work / "status").touch()
-    (work / "sources.list").write_text(f"deb [arch={architecture} signed-by={keyring}] {mirror} {SUITE} main\n")
-    (work / "apt.conf").write_text(apt_configuration(work, architecture))
+    source = f"{mirror} {facts.archive.suite} {facts.archive.components}"
+    (work / "sources.list").write_text(f"deb [arch={facts.architecture} signed-by={facts.keyring}] {source}\n")
+    (work / "apt.conf").write_text(apt_configuration(work, facts.architecture))
     # apt reads this file after the machine's configuration. Proxies stay, and the settings that it clears are removed.
     apt = ["apt-get", f"--config-file={work / 'apt.conf'}", "--quiet", "--quiet"]
     _run([*apt, "update"])

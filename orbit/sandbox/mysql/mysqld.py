@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 import secrets
+import shutil
 import signal
 import subprocess
 import time
@@ -106,6 +107,17 @@ def _initialise(program: MysqldProgram, folder: Path) -> None:
     (folder / "data" / "auto.cnf").unlink()
 
 
+def _copy(source: Path, target: Path) -> None:
+    """Copy a folder. GNU's cp shares the blocks where the file system can; any other cp refuses the option."""
+    try:
+        subprocess.run(  # noqa: S603 - the sandbox's own command
+            ["cp", "-a", "--reflink=auto", source, target],  # noqa: S607 - coreutils
+            check=True, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+        )  # fmt: skip
+    except (OSError, subprocess.CalledProcessError):
+        shutil.copytree(source, target, dirs_exist_ok=True)
+
+
 def _command(program: MysqldProgram, data: Path) -> list[str]:
     # mysqld only runs as root with this option. This is safe here: it listens on loopback and has no valuable data.
     user = ("--user=root",) if os.geteuid() == 0 else ()
@@ -129,11 +141,7 @@ class MysqldProcess:
         self._port: int | None = None
         self._password = secrets.token_urlsafe(18)
         try:
-            # Share blocks if the file system supports it (reflink), otherwise copy.
-            subprocess.run(  # noqa: S603 - the sandbox's own command
-                ["cp", "-a", "--reflink=auto", source / "data", self._data],  # noqa: S607 - coreutils
-                check=True, stdin=subprocess.DEVNULL,
-            )  # fmt: skip
+            _copy(source / "data", self._data)
             self.start()
         except BaseException:
             self.close()
@@ -243,7 +251,7 @@ class MysqldProcess:
         """Stop all threads with SIGSTOP, as if the machine hung: sockets stay open, but nothing answers."""
         process = self._signal(signal.SIGSTOP)
         # kill(2) returns before the signal has arrived, and until then another thread could still answer.
-        os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        os.waitpid(process.pid, os.WUNTRACED)
 
     def resume(self) -> None:
         """Continue after `pause()`, with SIGCONT."""

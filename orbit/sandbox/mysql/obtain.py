@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import shutil
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.sandbox.errors import NoMySQL, SandboxError
-from orbit.sandbox.mysql import container, debian, mysqld
+from orbit.sandbox.mysql import conda, container, debian, mysqld
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import MySQLServer, connect_existing, read_version
-from orbit.sandbox.mysql.ways import DSN_VARIABLE, Finding, Way, plan, report
+from orbit.sandbox.mysql.systems import helpful_command, system_names
+from orbit.sandbox.mysql.versions import parse_version
+from orbit.sandbox.mysql.ways import DSN_VARIABLE, VERSION_VARIABLE, Finding, Way, plan, report
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -42,7 +45,8 @@ def mysql_server(
         else:
             on_progress(f"MySQL: {server.way}")
             return server
-    raise NoMySQL(report(said))
+    # Installing something does not repair a wrong DSN.
+    raise NoMySQL(report(said, None if Way.ENVIRONMENT in chosen.candidates else helpful_command(system_names())))
 
 
 class _Obtain:
@@ -52,6 +56,9 @@ class _Obtain:
         self._environ = environ
         self._on_progress = on_progress
         self._cache = Cache(cache_root(environ))
+        self._version = environ.get(VERSION_VARIABLE, "").strip()
+        if self._version and not all(part.isdecimal() for part in self._version.split(".")):
+            raise SandboxError(f"{VERSION_VARIABLE} must be a version such as 8.4 or 8.4.2, not {self._version!r}")
 
     def findings(self, *, own: bool) -> dict[Way, Finding]:
         """Check each way. Starts and downloads nothing."""
@@ -65,10 +72,25 @@ class _Obtain:
         looks[Way.DOCKER] = _look(lambda: f"Docker engine {container.engine_version(self._environ)}")
         looks[Way.PATH] = _look(lambda: self._path_program().version.text)
         looks[Way.DEBIAN] = self._look_at_apt()
+        looks[Way.CONDA] = _look(lambda: str(self._cache.kept(conda.FOLDER) or conda.client(self._environ)))
         return looks
 
     def by(self, way: Way) -> MySQLServer:
         """Start a server in this way. Raises SandboxError if it does not work."""
+        server = self._start(way)
+        try:
+            self._check_version(server.version)
+        except SandboxError:
+            server.close()
+            raise
+        return server
+
+    def _check_version(self, text: str) -> None:
+        wanted = tuple(int(part) for part in self._version.split(".") if part)
+        if parse_version(text).number[: len(wanted)] != wanted:
+            raise SandboxError(f"it is MySQL {text}, but {VERSION_VARIABLE} is {self._version}")
+
+    def _start(self, way: Way) -> MySQLServer:
         match way:
             case Way.ENVIRONMENT:
                 try:
@@ -80,15 +102,22 @@ class _Obtain:
                 self._on_progress(f"starting {container.IMAGE} in a container")
                 return _started(way, container.MySQLContainer())
             case Way.PATH:
-                return _started(way, mysqld.MysqldProcess(self._path_program(), self._cache))
+                program = self._path_program()
             case Way.DEBIAN:
-                return _started(way, mysqld.MysqldProcess(self._debian_program(), self._cache))
+                program = self._debian_program()
+            case Way.CONDA:
+                root = self._cache.keep(conda.FOLDER, lambda new: conda.install(new, self._environ, self._on_progress))
+                program = mysqld.identify(*conda.program(root))
+        self._check_version(program.version.text)  # saves the start of a wrong one
+        return _started(way, mysqld.MysqldProcess(program, self._cache))
 
     def _path_program(self) -> mysqld.MysqldProgram:
         found = shutil.which("mysqld", path=self._environ.get("PATH", os.defpath))
         if found is None:
             raise SandboxError("not found")
-        return mysqld.identify((found,))
+        # mysqld looks for its files beside the path that it is called by. A version manager's shim needs its link.
+        target = Path(found).resolve()
+        return mysqld.identify((str(target) if target.name == "mysqld" else found,))
 
     def _look_at_apt(self) -> Finding:
         if self._cache.kept(debian.FOLDER) is not None:

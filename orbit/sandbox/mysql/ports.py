@@ -18,7 +18,10 @@ def free_port() -> int:
     that tries to connect can get the same port as its own local port. It then connects to itself (simultaneous open,
     RFC 9293 section 3.5), and the server cannot use the port.
     """
-    highest = int(_EPHEMERAL.read_text().split()[0]) - 1
+    try:
+        highest = int(_EPHEMERAL.read_text().split()[0]) - 1
+    except OSError:
+        highest = 32_767  # below the default ranges of Linux and macOS
     if highest <= _LOWEST:
         highest = 65_535
     chooser = random.SystemRandom()

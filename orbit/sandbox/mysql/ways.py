@@ -1,4 +1,4 @@
-"""Decide which of the four ways to get a MySQL server to try, and in which order. No I/O."""
+"""Decide which of the ways to get a MySQL server to try, and in which order. No I/O."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 DSN_VARIABLE = "ORBIT_SANDBOX_MYSQL_DSN"
+VERSION_VARIABLE = "ORBIT_SANDBOX_MYSQL_VERSION"
 
 
 class Way(Enum):
-    """The four ways, in the order in which they are tried. The values are their names in messages."""
+    """The ways, in the order in which they are tried. The values are their names in messages."""
 
     ENVIRONMENT = f"the server in {DSN_VARIABLE}"
     DOCKER = "a Docker container"
     PATH = "mysqld on the PATH"
-    DEBIAN = "Debian's mysql-server-core, downloaded with apt"
+    DEBIAN = "mysql-server-core, downloaded with apt"
+    CONDA = "mysql-server, downloaded from conda-forge"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,9 @@ def plan(findings: Mapping[Way, Finding]) -> Plan:
     )
 
 
-def report(said: Mapping[Way, str]) -> str:
-    """Return the error message if no way works: each way with its reason."""
+def report(said: Mapping[Way, str], command: str | None = None) -> str:
+    """Return the error message if no way works: each way with its reason, then the command that helps."""
     lines = [f"  {way.value}: {said[way]}" for way in Way if way in said]
+    if command is not None:
+        lines += ["run this, then try again:", f"  {command}"]
     return "no MySQL server available; all ways failed:\n" + "\n".join(lines)

@@ -19,6 +19,8 @@ STOP_DEADLINE_S = 20.0
 # PR_SET_PDEATHSIG sends the signal when the THREAD that started the child ends (prctl(2)), not its process. So all
 # children are started from this one thread, which runs as long as the process.
 _starter = ThreadPoolExecutor(max_workers=1, thread_name_prefix="sandbox-starter")
+# Nothing is ever written. The system closes the pipe when this process ends, which `tether` can see without prctl.
+_lifeline, _ = os.pipe()
 
 
 def spawn(
@@ -34,7 +36,7 @@ def spawn(
 
     It has its own session, so it does not get the terminal's Ctrl-C, and the sandbox can end its children in order.
     """
-    program = [sys.executable, "-I", "-S", tether.__file__, str(os.getpid()), *map(str, command)]
+    program = [sys.executable, "-I", "-S", tether.__file__, f"{os.getpid()},{_lifeline}", *map(str, command)]
     return _starter.submit(
         subprocess.Popen,
         program,
@@ -43,6 +45,7 @@ def spawn(
         stdin=stdin,
         stdout=stdout,
         stderr=stderr,
+        pass_fds=(_lifeline,),
         start_new_session=True,
     ).result()
 

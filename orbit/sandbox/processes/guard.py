@@ -2,12 +2,12 @@
 
 PARENT is the sandbox's process id. This is a separate process, because the sandbox itself can be killed. When a shell
 ends, its children continue to run. This process is their subreaper (prctl(2), PR_SET_CHILD_SUBREAPER), so it then
-becomes their parent and can end them.
+becomes their parent and can end them. Other systems than Linux have no subreaper; see `Orphans`.
 
 The command must get each signal once. Ctrl-C, timeout(1) and others send it to the whole process group, and the command
 is in it, so that it can read from the terminal. But a signal can also be sent to the sandbox alone. This process is in
 the group too, so it knows: if it gets the signal itself, the command has it already. The sandbox passes on what it gets
-as another signal, whose number is `SIGRTMIN` higher.
+as another signal; see `RELAYED_AS`.
 
 This file imports only the standard library, so that it starts within milliseconds.
 """
@@ -23,7 +23,13 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+RELAYED_AS: dict[int, int] = {
+    signal.SIGINT: signal.SIGUSR1,
+    signal.SIGTERM: signal.SIGUSR2,
+    signal.SIGHUP: signal.SIGVTALRM,
+}
+RELAYED_FOR = {relay: number for number, relay in RELAYED_AS.items()}
+SIGNALS = tuple(RELAYED_AS)
 
 GRACE_S = 15.0
 """How long a command may take to end after a signal. The receiver needs up to 10 s for its drain."""
@@ -36,6 +42,7 @@ ONCE_S = 1.0
 
 _PR_SET_CHILD_SUBREAPER = 36
 _POLL_S = 0.05
+_PS_EVERY_S = 0.5
 
 
 class Received:
@@ -46,7 +53,7 @@ class Received:
         self.by_sandbox: list[int] = []
         for number in SIGNALS:
             signal.signal(number, lambda number, _: self.by_group.append(number))
-            signal.signal(signal.SIGRTMIN + number, lambda number, _: self.by_sandbox.append(number - signal.SIGRTMIN))
+            signal.signal(RELAYED_AS[number], lambda relay, _: self.by_sandbox.append(RELAYED_FOR[relay]))
 
     def take(self) -> int | None:
         """Return the oldest signal, and forget all."""
@@ -59,14 +66,14 @@ class Received:
 def main() -> int:
     """Run the command. Return its exit status like a shell: 128 + signal, 127 or 126 if it cannot be started."""
     sandbox, command = int(sys.argv[1]), sys.argv[2:]
-    adopt_orphans()
+    orphans = Orphans()
     received = Received()
     try:
         process = subprocess.Popen(command)  # noqa: S603 - the user's command
     except OSError as error:
         sys.stderr.write(f"{command[0]}: {error.strerror}\n")
         return 127 if isinstance(error, FileNotFoundError) else 126
-    guard = Guard(process, received, sandbox)
+    guard = Guard(process, received, sandbox, orphans)
     status = guard.wait()
     guard.end_rest()
     return status if status >= 0 else 128 - status
@@ -75,7 +82,8 @@ def main() -> int:
 class Guard:
     """A running command."""
 
-    def __init__(self, process: subprocess.Popen[bytes], received: Received, sandbox: int) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], received: Received, sandbox: int, orphans: Orphans) -> None:
+        self._orphans = orphans
         self._process = process
         self._received = received
         self._sandbox = sandbox
@@ -88,9 +96,11 @@ class Guard:
         while True:
             with suppress(subprocess.TimeoutExpired):
                 return self._process.wait(_POLL_S)
+            self._orphans.track(every_s=_PS_EVERY_S)
             now = time.monotonic()
             if self._signal is None and self._orphaned:
                 self._signal = signal.SIGTERM
+                self._orphans.track()
                 self._process.terminate()
                 ends_at = now + STRAY_GRACE_S
             elif self._received.by_group or self._received.by_sandbox:
@@ -107,7 +117,7 @@ class Guard:
         if self._signal is None:  # the signal may have ended the command at once
             self._note()
         patient = self._signal is not None and not self._orphaned
-        end_children(GRACE_S if patient else STRAY_GRACE_S, told=os.getpgrp() if self._whole_group else None)
+        self._orphans.end(GRACE_S if patient else STRAY_GRACE_S, told=os.getpgrp() if self._whole_group else None)
 
     @property
     def _orphaned(self) -> bool:
@@ -123,6 +133,7 @@ class Guard:
         self._note()
         assert self._signal is not None, "there was one"
         if not self._whole_group:
+            self._orphans.track()
             self._process.send_signal(self._signal)
         _say(f"received {signal.Signals(self._signal).name}: waiting up to {GRACE_S:.0f} s for the command to end")
 
@@ -138,33 +149,72 @@ def _say(text: str) -> None:
         sys.stderr.flush()
 
 
-def adopt_orphans() -> None:
-    """Become the parent of every descendant whose parent ends."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
+class Orphans:
+    """The descendants of this process whose parents have ended.
 
-
-def end_children(grace_s: float, *, told: int | None) -> None:
-    """End all children of this process: with SIGTERM, and with SIGKILL after `grace_s` in total. Wait for each of them.
-
-    When a child ends, its own children become children of this process, so this continues until none is left. Those in
-    the process group `told` get no SIGTERM, because they already have a signal.
+    On Linux, they become its children. Elsewhere, it notes its descendants from ps(1) while their parents still run.
+    That misses a process which starts and loses its parent between two looks.
     """
-    deadline = time.monotonic() + grace_s
-    asked: set[int] = set()
-    while children := _children(os.getpid()):
-        late = time.monotonic() >= deadline
-        for pid in children:
-            with suppress(ProcessLookupError):
-                if late:
-                    os.kill(pid, signal.SIGKILL)
-                elif pid not in asked and os.getpgid(pid) != told:
-                    os.kill(pid, signal.SIGTERM)
-            asked.add(pid)
-            with suppress(ChildProcessError):
-                os.waitpid(pid, os.WNOHANG)
-        time.sleep(_POLL_S)
+
+    def __init__(self) -> None:
+        prctl = getattr(ctypes.CDLL(None), "prctl", None)
+        self._adopts = (
+            prctl is not None and Path("/proc/self/stat").exists() and prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+        )
+        self._known: dict[int, tuple[int, str]] = {}
+        self._looked = float("-inf")
+
+    def track(self, *, every_s: float = 0) -> None:
+        """Note the descendants, unless the kernel does, or this was done within `every_s`."""
+        if self._adopts or time.monotonic() < self._looked + every_s:
+            return
+        table = _ps()
+        # With another start time, the id now belongs to a stranger.
+        family = {pid for pid, (_, started) in self._known.items() if pid in table and table[pid][1] == started}
+        family.add(os.getpid())
+        while born := {pid for pid, (parent, _) in table.items() if parent in family} - family:
+            family |= born
+        self._known = {pid: table[pid] for pid in family - {os.getpid()}}
+        self._looked = time.monotonic()
+
+    def end(self, grace_s: float, *, told: int | None) -> None:
+        """End them with SIGTERM, and with SIGKILL after `grace_s` in total. Wait for each of them.
+
+        When one ends, its own children become orphans, so this continues until none is left. Those in the process
+        group `told` get no SIGTERM, because they already have a signal.
+        """
+        deadline = time.monotonic() + grace_s
+        asked: set[int] = set()
+        while orphans := self._find():
+            late = time.monotonic() >= deadline
+            for pid in orphans:
+                with suppress(ProcessLookupError):
+                    if late:
+                        os.kill(pid, signal.SIGKILL)
+                    elif pid not in asked and os.getpgid(pid) != told:
+                        os.kill(pid, signal.SIGTERM)
+                asked.add(pid)
+                with suppress(ChildProcessError):
+                    os.waitpid(pid, os.WNOHANG)
+            time.sleep(_POLL_S)
+
+    def _find(self) -> set[int]:
+        if self._adopts:
+            return _children(os.getpid())
+        self.track()
+        return {pid for pid, (parent, _) in self._known.items() if parent not in self._known}
+
+
+def _ps() -> dict[int, tuple[int, str]]:
+    """Return the parent and the start time of each running process, or nothing if there is no ps."""
+    command = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "lstart="]
+    try:
+        # Its own session keeps Ctrl-C from cutting the list short.
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as ps:  # noqa: S603 - a fixed command
+            rows = [line.split(maxsplit=3) for line in ps.communicate()[0].splitlines()]
+    except OSError:
+        return {}
+    return {int(pid): (int(parent), at) for pid, parent, state, at in rows if state[0] != "Z" and int(pid) != ps.pid}
 
 
 def _children(parent: int) -> set[int]:

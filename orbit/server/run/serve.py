@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import logging
 import socket
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -31,7 +32,7 @@ IDLE_S: Final = 75
 earlier, the proxy would answer some requests with 502."""
 UNSENT_BYTES: Final = 128 * KIB
 """How much the kernel keeps for a client that does not read. By default, it would be up to 4 MiB."""
-_TCP_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+_TCP_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """The number in linux/tcp.h. A Python that was built with old headers, such as conda's, lacks the name."""
 
 
@@ -50,7 +51,7 @@ logging.getLogger("uvicorn.error").addFilter(_NO_FRAMES)
 class Server(uvicorn.Server):
     """A uvicorn server that does not handle signals, and reports its URL when it is ready.
 
-    A connection ends if the client does not take any data for `unread_s`.
+    Where the system has TCP_USER_TIMEOUT, a connection ends if the client does not take any data for `unread_s`.
     """
 
     def __init__(self, config: uvicorn.Config, listening: Callable[[str], None], unread_s: float) -> None:
@@ -65,10 +66,13 @@ class Server(uvicorn.Server):
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start, and report the URL."""
+        user_timeout = getattr(socket, "TCP_USER_TIMEOUT", None)
         for one in sockets or ():
             # Accepted sockets inherit these options.
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._unread_s * 1000))
-            one.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+            for option, value in ((user_timeout, int(self._unread_s * 1000)), (_TCP_NOTSENT_LOWAT, UNSENT_BYTES)):
+                if option is not None:
+                    with suppress(OSError):  # an emulated Linux has the name, but may refuse the option
+                        one.setsockopt(socket.IPPROTO_TCP, option, value)
         await super().startup(sockets=sockets)
         if self.started:
             host, port = self.servers[0].sockets[0].getsockname()[:2]

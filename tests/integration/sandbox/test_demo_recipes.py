@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.processes.sandbox_runs import CHECKOUT, rest
+from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
@@ -62,7 +63,10 @@ def ports_are_closed(stderr: str, *, servers: int) -> None:
 
 
 @pytest.mark.usefixtures("commands")
-def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs) -> None:
+@pytest.mark.parametrize("linux", [True, False], ids=["linux", "without_linux"])
+def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs, linux: bool) -> None:
+    if not linux:
+        runs.take_linux_away()
     process = runs.launch("sh", "-c", recipe("demo"))
 
     code, out = rest(process)
@@ -76,6 +80,9 @@ def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs) -> None
     (stored,) = [line for line in logged(stderr) if line["message"] == "stored twice"]
     assert (stored["first"], stored["then"]) == ("applied", "duplicate")
     ports_are_closed(stderr, servers=2)
+    if not linux:
+        assert runs.missed() >= {"prctl", "/proc", "cp"}
+        wait_until(lambda: not runs.processes(), "the watchers to follow their programs")
     runs.nothing_is_left()
 
 

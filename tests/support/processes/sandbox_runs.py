@@ -16,6 +16,7 @@ import pytest
 from orbit.sandbox.mysql.cache import cache_root
 from tests.support.checkout import ROOT
 from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.processes.linux import need, pytest_runtest_setup  # noqa: F401 - a hook of this plugin
 from tests.support.processes.waiting import DEADLINE_S, is_alive
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ class Runs:
     """
 
     def __init__(self, folder: Path) -> None:
+        need("/proc")
         self.folder = folder
         self.mark = secrets.token_hex(8)
         self.started: list[subprocess.Popen[bytes]] = []
@@ -73,6 +75,17 @@ class Runs:
             )
         self.started.append(process)
         return process
+
+    def take_linux_away(self) -> None:
+        """From now on, start programs without what only Linux has."""
+        folder = Path(__file__).with_name("without_linux")
+        for name in ("PYTHONPATH", "PATH"):
+            self.environ[name] = f"{folder}{os.pathsep}{self.environ[name]}"
+        self.environ["MISSED_FEATURES"] = str(self.folder / "missed")
+
+    def missed(self) -> set[str]:
+        """What programs have asked for in vain since `take_linux_away`."""
+        return set((self.folder / "missed").read_text().split())
 
     def stderr(self) -> str:
         return (self.folder / "stderr").read_text()

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,6 +33,9 @@ async def until(condition: Callable[[], bool]) -> None:
 
 def is_alive(pid: int) -> bool:
     """Whether the process runs. A zombie process does not."""
+    if sys.platform != "linux":
+        listed = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False)
+        return listed.stdout.strip()[:1] not in {"", "Z"}
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):

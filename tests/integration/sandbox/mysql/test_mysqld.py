@@ -22,6 +22,7 @@ from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.mysqld import MysqldProcess, identify, template
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.mysql.server import Control, MySQLServer, admin_cursor
+from orbit.sandbox.mysql.systems import helpful_command, system_names
 from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.waiting import wait_until, wait_until_gone
 
@@ -282,7 +283,7 @@ def fake_mysqld(folder: Path, banner: str) -> Path:
     return folder
 
 
-def test_where_no_way_works_the_error_names_all_four_and_refuses_mariadb_by_name(tmp_path: Path) -> None:
+def test_where_no_way_works_the_error_names_each_and_refuses_mariadb_by_name(tmp_path: Path) -> None:
     folder = fake_mysqld(
         tmp_path / "bin", "mysqld  Ver 10.11.6-MariaDB-0+deb12u1 for debian-linux-gnu on x86_64 (Debian 12)"
     )
@@ -296,9 +297,28 @@ def test_where_no_way_works_the_error_names_all_four_and_refuses_mariadb_by_name
         "  a Docker container: no Docker engine answers\n"
         f"  mysqld on the PATH: {folder}/mysqld cannot be used: it is MariaDB 10.11.6-MariaDB-0+deb12u1, "
         "which is not MySQL: MySQL 8.4 or newer is needed\n"
-        "  Debian's mysql-server-core, downloaded with apt: apt-get and dpkg and dpkg-deb not found: "
-        "not a Debian machine"
+        "  mysql-server-core, downloaded with apt: apt-get and dpkg and dpkg-deb not found: "
+        "not a Debian machine\n"
+        "  mysql-server, downloaded from conda-forge: micromamba, mamba and conda not found\n"
+        f"run this, then try again:\n  {helpful_command(system_names())}"
     )
+
+
+def test_a_failed_conda_client_is_quoted_and_nothing_is_kept(tmp_path: Path) -> None:
+    conda = tmp_path / "conda"
+    conda.write_text("#!/bin/sh\necho no network >&2\nexit 3\n")
+    conda.chmod(0o755)
+
+    with pytest.raises(NoMySQL, match="3: no network"):
+        mysql_server({**only_path(tmp_path / "bin", tmp_path / "cache"), "CONDA_EXE": str(conda)})
+
+    assert list((tmp_path / "cache/programs").iterdir()) == []
+
+
+@pytest.mark.parametrize("wanted", ["5.7", "latest"])
+def test_another_version_than_the_wanted_one_is_refused(mysql: MySQLServer, wanted: str) -> None:
+    with pytest.raises(SandboxError, match=f"ORBIT_SANDBOX_MYSQL_VERSION .*{wanted}"):
+        mysql_server({"ORBIT_SANDBOX_MYSQL_DSN": mysql.admin.render(), "ORBIT_SANDBOX_MYSQL_VERSION": wanted})
 
 
 def test_an_old_mysql_on_path_is_refused(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ def test_nothing_usable_leaves_no_candidate() -> None:
     assert plan(findings).candidates == ()
 
 
-def test_the_report_names_all_four_ways_in_order_and_what_each_said() -> None:
+def test_the_report_names_the_ways_in_order_and_what_each_said() -> None:
     said = {Way.DEBIAN: "no apt", Way.PATH: "there is none", Way.DOCKER: "no engine", Way.ENVIRONMENT: "not set"}
 
     assert report(said).splitlines() == [
@@ -49,5 +49,5 @@ def test_the_report_names_all_four_ways_in_order_and_what_each_said() -> None:
         f"  the server in {DSN_VARIABLE}: not set",
         "  a Docker container: no engine",
         "  mysqld on the PATH: there is none",
-        "  Debian's mysql-server-core, downloaded with apt: no apt",
+        "  mysql-server-core, downloaded with apt: no apt",
     ]
