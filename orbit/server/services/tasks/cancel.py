@@ -64,7 +64,7 @@ async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
     row, woken = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
     for key in woken:
         platform.wake.notify(key)
-    return read.task_of(row)
+    return read.task_for(caller, row)
 
 
 async def _attempt(tx: Transaction, task: TaskRow) -> Row | None:

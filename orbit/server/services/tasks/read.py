@@ -15,11 +15,11 @@ from orbit.protocol.http.tasks import OVER, RecoverySafety, Task, TaskOutline, T
 from orbit.protocol.json.values import format_time
 from orbit.server.records.keys import labels_of
 from orbit.server.records.tables import tasks
-from orbit.server.services.access import Caller, not_found, reach
+from orbit.server.services.access import Caller, Permission, not_found, reach
 from orbit.server.wake import task_key
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
     from datetime import datetime
 
     from msgspec import UnsetType
@@ -49,19 +49,22 @@ _SIZES: Final = compile_statement(
 
 
 async def get(platform: Platform, caller: Caller, task_id: str) -> Task:
-    """Read one task. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
+    """Read one task, as `task_for` shows it. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
 
     async def work(tx: Transaction) -> TaskRow | None:
         row = await tx.fetch_one(_TASK, {"task_id": task_id})
         return None if row is None else dict(zip(tasks.c.keys(), row, strict=True))
 
-    return task_of(owned(caller, await platform.pool.read(work, budget_s=platform.limits.transaction_s)))
+    return task_for(caller, owned(caller, await platform.pool.read(work, budget_s=platform.limits.transaction_s)))
 
 
-async def wait(platform: Platform, caller: Caller, task_id: str, wait_s: float) -> Task:
+async def wait(
+    platform: Platform, caller: Caller, task_id: str, wait_s: float, authenticate: Callable[[], Awaitable[object]]
+) -> Task:
     """Wait until a task is over, but at most `wait_s`, and read it. Raises and cancels as `get` does.
 
     The end is noticed at once if this node commits it. For other nodes, this reads the state, more and more rarely.
+    After each pause it calls `authenticate`, which raises if the credential was revoked meanwhile.
     """
     clock = asyncio.get_running_loop().time
     begun = clock()
@@ -74,6 +77,7 @@ async def wait(platform: Platform, caller: Caller, task_id: str, wait_s: float) 
                 return await get(platform, caller, task_id)
             pause_s = max(platform.limits.node_poll_s, waited * _POLL_SHARE)
             await watch.wait(min(pause_s, wait_s - waited))
+            await authenticate()
 
 
 async def get_outline(platform: Platform, caller: Caller, task_id: str) -> TaskOutline:
@@ -140,6 +144,13 @@ def retry_policy_of(row: TaskRow) -> TaskRetryPolicy:
         max_delay_ms=row["retry_max_delay_ms"],
         attempt_timeout_ms=row["attempt_timeout_ms"],
     )
+
+
+def task_for(caller: Caller, row: TaskRow) -> Task:
+    """Convert a stored row into a Task. Only a caller with `tasks:read` gets its payload and result."""
+    if Permission.TASKS_READ.value in caller.permissions:
+        return task_of(row)
+    return Task(payload=Raw(b"null"), **_outline(row))  # clients cannot decode a task without this member
 
 
 def task_of(row: TaskRow) -> Task:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
     from orbit.server.tally import Tally
 
 _log = get_logger(__name__)
+
+_SLOW_BODY_S: Final = 0.1
+"""After a body that took longer, the token is checked again. Other requests are spared the second query."""
 
 _ALWAYS: Final = frozenset(
     {
@@ -64,12 +68,13 @@ class Call:
 
     `operation_key` is empty if the endpoint needs none. `request` is the parsed body, or None, and `document` the same
     as plain JSON values. `query` has the given parameters. `trace` is the context for a new task, if there is
-    a valid one.
+    a valid one. A handler that waits must call `authenticate` afterwards: the credential may have been revoked.
     """
 
     request_id: str
     platform: Platform
     caller: Caller
+    authenticate: Callable[[], Awaitable[Caller]]
     path: Mapping[str, str]
     query: Mapping[str, Any]
     operation_key: str
@@ -159,7 +164,8 @@ async def answer(endpoint: Endpoint, request: Request) -> Response:
 
 async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Answer:
     platform: Platform = request.app.state.platform
-    caller = await caller_of(request.headers, platform)
+    authenticate = partial(caller_of, request.headers, platform)
+    caller = await authenticate()
     if endpoint.permission is not None:
         require(caller, endpoint.permission)
     path = {name: parse_id(value, name) for name, value in request.path_params.items()}
@@ -170,7 +176,10 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
     if endpoint.request is not None:
         limits = platform.limits
         max_bytes = limits.batch_body_bytes if endpoint.batch else limits.request_body_bytes
+        begun = time.monotonic()
         data = await body.read(request, limits, max_bytes)
+        if time.monotonic() - begun > _SLOW_BODY_S:
+            await authenticate()
         if not data and endpoint.body_optional:
             data = b"{}"
         else:
@@ -181,6 +190,7 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
             request_id=request_id,
             platform=platform,
             caller=caller,
+            authenticate=authenticate,
             path=path,
             query=query,
             operation_key=operation_key,

@@ -51,7 +51,7 @@ async def _get_task(call: Call) -> Answer:
     task_id, wait_s = call.path["task_id"], call.query.get("wait_s")
     if wait_s is None:
         return Answer(await read.get(call.platform, call.caller, task_id))
-    return Answer(await read.wait(call.platform, call.caller, task_id, wait_s))
+    return Answer(await read.wait(call.platform, call.caller, task_id, wait_s, call.authenticate))
 
 
 async def _list_attempts(call: Call) -> Answer:

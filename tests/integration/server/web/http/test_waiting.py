@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
+from orbit.server.services.credentials import revoke
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 
 if TYPE_CHECKING:
@@ -98,3 +100,23 @@ async def test_nobody_waits_for_a_task_of_others(node: Node, api: Api, platform_
         answer = await stranger.http.get(f"/v1/tasks/{task_id}", params={"wait_s": "20"})
 
     assert answer.status_code in {403, 404}
+
+
+@pytest.mark.parametrize("ends", [True, False], ids=["the task ends", "the task goes on"])
+async def test_a_token_that_is_revoked_during_the_wait_gets_401(platform_dsn: DSN, *, ends: bool) -> None:
+    names = {"application": new_id(), "namespace": new_id()}
+    kept, lost = [await fresh_credentials(platform_dsn, **names) for _ in range(2)]
+    async with (
+        running_node(platform_dsn, limits=Limits(node_poll_s=3_600 if ends else 0.05)) as node,
+        Api(node.base_url, kept) as owner,
+        Api(node.base_url, lost) as api,
+    ):
+        task_id = (await owner.submit()).json()["task"]["task_id"]
+        reading = asyncio.create_task(api.http.get(f"/v1/tasks/{task_id}?wait_s=20"))
+        await watched(node, task_id)
+        await node.platform.pool.run(lambda tx: revoke(tx, lost["credential_id"]), budget_s=WAIT_S)
+        if ends:
+            (await owner.cancel(task_id)).raise_for_status()
+        answer = await asyncio.wait_for(reading, 10)
+
+    assert (answer.status_code, answer.json().get("code")) == (401, "UNAUTHENTICATED")
