@@ -102,7 +102,7 @@ class Site:
             await asyncio.sleep(self._rest_until - time.monotonic())
             begun = time.monotonic()
             try:
-                return template.render(content.values).encode()
+                return words.escape_bidi(template.render(content.values)).encode()
             finally:
                 ended = time.monotonic()
                 self._rest_until = ended + (ended - begun) * (1 / SHARE - 1)

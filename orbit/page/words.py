@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -10,6 +11,7 @@ if TYPE_CHECKING:
 
 _UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 _SIZES: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
+_BIDI_CONTROL: Final = re.compile(r"[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 
 
 def span(seconds: float) -> str:
@@ -56,6 +58,14 @@ def short(identifier: str) -> str:
 def state(name: str) -> str:
     """Write a state such as NEEDS_REVIEW in small letters with spaces."""
     return name.lower().replace("_", " ")
+
+
+def escape_bidi(text: str) -> str:
+    """Write Unicode's invisible controls of direction as JSON escapes, so a copied document keeps its meaning.
+
+    Isolating an element is not enough: a control in one string of a result would still reverse the members after it.
+    """
+    return _BIDI_CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {

@@ -81,6 +81,7 @@ class Facts:
             self._lanes, consumer_name=settings.consumer_name, queue_id=settings.credentials.queue_id
         )
         self._counted: dict[datetime, int] = {}
+        self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
         self._stored = Recent(self._ask_database, every_s=DATABASE_EVERY_S)
         self._backlog = Recent(self._ask_orbit, every_s=ORBIT_EVERY_S)
@@ -136,12 +137,13 @@ class Facts:
         return Stored(tables, None, None, None, refused)
 
     async def _day(self, now: datetime) -> Day:
-        """Count the events of the last day. Periods that are over are only counted once, and the others rarely."""
+        """Count the events of the last day. A period is counted now and then, and a last time when it is over."""
         current = now.replace(minute=now.minute // 15 * 15, second=0, microsecond=0)
         begins = [current - place * PERIOD for place in range(PERIODS)]
         clock = time.monotonic
         if clock() >= self._recount_at:
-            self._counted = {begin: n for begin, n in self._counted.items() if now > begin + PERIOD + SETTLED}
+            self._counted = {begin: n for begin, n in self._counted.items() if begin not in self._partial}
+            self._partial.clear()
             self._recount_at = clock() + RECOUNT_S
         missing = [begin for begin in begins if begin not in self._counted]
         half, stop, batch = clock() + COUNTING_S / 2, clock() + COUNTING_S, 1
@@ -153,6 +155,7 @@ class Facts:
             except (DatabaseError, TooLarge):
                 break
             self._counted |= dict(zip(asked, counts, strict=True))
+            self._partial |= {begin for begin in asked if now <= begin + PERIOD + SETTLED}
             batch *= 2 if clock() < half else 1
         self._counted = {begin: count for begin, count in self._counted.items() if begin >= begins[-1]}
         return Day(begins[-1], [self._counted.get(begin) for begin in reversed(begins)])

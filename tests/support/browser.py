@@ -31,6 +31,20 @@ SCREENSHOTS: Final = "WRITE_SCREENSHOTS"
 """`make screenshots` sets this variable. Otherwise, the images in docs/ would change with each run."""
 SCREENSHOT_BYTES: Final = 150_000
 
+BIDI: Final = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u2066\u2067\u2068\u2069\u202e"
+"""All of Unicode's controls of direction. The last one reverses the text after it."""
+
+_REVERSED: Final = """() => {
+  const found = [], range = new Range(), texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  for (let text; (text = texts.nextNode()); ) {
+    const box = (at) => (range.setStart(text, at), range.setEnd(text, at + 1), range.getBoundingClientRect());
+    for (const word of text.data.matchAll(/[a-z]{2,}/g)) {
+      const first = box(word.index), second = box(word.index + 1);
+      if (first.top === second.top && first.left > second.left) found.push(word[0]);
+    }
+  }
+  return found;
+}"""
 _OVERFLOW: Final = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
 
 
@@ -52,6 +66,10 @@ class Watched:
     async def overflow(self) -> int:
         """By how many pixels the page can be scrolled sideways."""
         return int(await self.page.evaluate(_OVERFLOW))
+
+    async def reversed_words(self) -> list[str]:
+        """The Latin words that are drawn from right to left."""
+        return list(await self.page.evaluate(_REVERSED))
 
     async def keep(self, name: str) -> None:
         """Write docs/images/NAME.png, if somebody has asked for it."""

@@ -23,7 +23,7 @@ from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
-from receiver.inbox.look import INDEX, OLDER, STORED
+from receiver.inbox.look import INDEX, OLDER, STORED, Look, Tables
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.monitor import Monitor
@@ -35,7 +35,7 @@ from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
 from receiver.settings import ConsumeSettings
 from receiver.tally import PERIOD_S, Tally
-from tests.support.browser import watched
+from tests.support.browser import BIDI, watched
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -320,6 +320,49 @@ async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) 
         found = (await client.get(f"find?id={likely_id(700)}")).text
     assert f"Its text has another id:</b> <code>{likely_id(3)}</code>" in found
     assert "Its text is the one that arrived" not in found
+
+
+@pytest.mark.parametrize("length", [0, 90])
+async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
+    scene: Scene, receiver: Bench, length: int
+) -> None:
+    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        for path in ("", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
+            assert "unreadable" in (await client.get(path)).raise_for_status().text, path
+        assert "cut off" in (await client.get(f"find?id={likely_id(59)}&text=1")).text
+        assert "unreadable" not in (await client.get(f"find?id={likely_id(-58)}")).text
+
+
+async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Bench, chromium: Browser) -> None:
+    queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
+    event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
+    await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
+    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, f"{BIDI} afterwards")
+    async with scene.served() as url, watched(chromium) as browser:
+        for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", ""):
+            await browser.open(f"{url}/{path}")
+            assert "afterwards" in await browser.text()
+            assert await browser.reversed_words() == []
+
+
+@pytest.mark.parametrize("first", ["10:01:00", "10:15:30"])
+async def test_a_period_that_was_counted_early_is_counted_again(
+    scene: Scene, receiver: Bench, monkeypatch: pytest.MonkeyPatch, first: str
+) -> None:
+    visits, tables = [first, "11:00:00"], Look.tables
+
+    async def at_next_visit(look: Look) -> Tables:
+        return (await tables(look))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
+
+    monkeypatch.setattr(Look, "tables", at_next_visit)
+    for name, seconds in (("RECOUNT_S", 0), ("DATABASE_EVERY_S", 0), ("COUNTING_S", 30)):
+        monkeypatch.setattr(f"receiver.page.facts.{name}", seconds)
+    receiver.sql(INDEX)
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        for count in (7, 60):
+            receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
+            assert f"<title>10:00: {count} stored" in (await client.get("")).text
 
 
 async def test_other_machines_need_a_token() -> None:

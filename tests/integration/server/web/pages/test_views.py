@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import json
 import re
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -21,7 +22,7 @@ from orbit.server.records import browse
 from orbit.server.run.monitor import Monitor
 from orbit.server.web.pages import views
 from orbit.server.web.pages.views import page as serve
-from tests.support.browser import watched
+from tests.support.browser import BIDI, watched
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.receiver.process import cancelled_task, platform_rows, subscribe
 
@@ -209,3 +210,18 @@ def test_no_question_reads_a_whole_table(platform_dsn: DSN, name: str) -> None:
     assert not re.findall(
         r"(?:Table|Index|index) scan on (?:tasks|deliveries|attempts|events|evidence|audit)\b", plan
     ), plan
+
+
+async def test_controls_of_direction_reverse_nothing(
+    node: Node, platform_dsn: DSN, api: Api, chromium: Browser
+) -> None:
+    payload = {"name": f"שלום{BIDI}", "next": "member"}
+    task_id = (await api.submit(payload=payload, labels={"file": f"{BIDI}fdp.exe"})).json()["task"]["task_id"]
+    async with served(node, platform_dsn) as url, watched(chromium) as browser:
+        await browser.open(f"{url}/find?id={task_id}&text=1")
+        assert await browser.reversed_words() == []
+        text = await browser.text()
+        assert "fdp.exe" in text
+        assert "שלום" in text
+        assert not set(BIDI) & set(text)
+        assert json.loads(await browser.page.locator("pre").last.inner_text()) == payload
