@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import lru_cache, partial
 from typing import Final, TypeAlias, TypeVar
 
@@ -25,11 +25,11 @@ from orbit.protocol.json.enums import decode_response
 from orbit.protocol.json.values import Secret, parse_key
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
-from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidRequest, TransportError
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.answer import ERROR_BODY_BYTES, Header, foreign, refusal
 from orbit.sdk.http.endpoint import ADVICE
+from orbit.sdk.http.pool import Pool
 
 Transport: TypeAlias = httpx.AsyncBaseTransport
 """The type of httpx's transports. Tests pass `httpx.MockTransport` or `httpx.ASGITransport`."""
@@ -79,24 +79,14 @@ _url: Final = lru_cache(maxsize=64)(httpx.URL)
 """Reads a URL. Most calls have the same few."""
 
 
-class _Pool:
-    """Connections with the same TLS settings, that were opened since the machine was last suspended for longer than
-    they may be idle."""
-
-    def __init__(self, transport: Transport, tls: ssl.SSLContext | None) -> None:
-        self.transport = transport
-        self.tls = tls
-        self.users = 0
-        self._suspended_s = lease_clock.suspended_s()
-
-    def is_stale(self) -> bool:
-        """Whether the machine was suspended since then."""
-        return lease_clock.suspended_s() - self._suspended_s > IDLE_S
-
-    async def close_if_unused(self) -> None:
-        """Close the connections if no request uses them."""
-        if not self.users:
-            await self.transport.aclose()
+def _connection(tls: ssl.SSLContext | None) -> Transport:
+    # httpx's client would add redirects, cookies and authentication, which the SDK does not want, and half again as
+    # much CPU time for each call.
+    return httpx.AsyncHTTPTransport(
+        # For http URLs, use a context that trusts no certificate, because httpx always needs one.
+        verify=tls if tls is not None else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+        trust_env=False,
+    )
 
 
 class HTTP:
@@ -114,44 +104,9 @@ class HTTP:
         self._times = httpx.Timeout(
             connect=limits.handshake_s, read=limits.control_s, write=limits.control_s, pool=limits.control_s
         ).as_dict()
-        self._given = transport is not None
-        self._pool = self._open() if transport is None else _Pool(transport, access.tls)
+        self._given = transport
+        self._pool = Pool(_connection, size=CONNECTIONS, wait_s=limits.control_s, idle_s=IDLE_S)
         self._closed = False
-
-    def _open(self) -> _Pool:
-        tls = self._access.tls
-        # httpx's client would add redirects, cookies and authentication, which the SDK does not want, and half again as
-        # much CPU time for each call.
-        transport = httpx.AsyncHTTPTransport(
-            # For http URLs, use a context that trusts no certificate, because httpx always needs one.
-            verify=tls if tls is not None else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-            trust_env=False,
-            limits=httpx.Limits(
-                max_connections=CONNECTIONS, max_keepalive_connections=CONNECTIONS, keepalive_expiry=IDLE_S
-            ),
-        )
-        return _Pool(transport, tls)
-
-    @asynccontextmanager
-    async def _connections(self) -> AsyncIterator[Transport]:
-        """Yield the pool of connections for one request.
-
-        After the machine was suspended, this is a new one. httpx closes connections that were idle for `IDLE_S`, but
-        its clock stands still meanwhile. The other side may have forgotten such a connection without a word, and a
-        request on it would get no answer. There is also a new pool after the client's certificate was replaced.
-        Requests in progress keep the old pool.
-        """
-        if (self._pool.is_stale() or self._pool.tls is not self._access.tls) and not self._given:
-            old, self._pool = self._pool, self._open()
-            await old.close_if_unused()
-        pool = self._pool
-        pool.users += 1
-        try:
-            yield pool.transport
-        finally:
-            pool.users -= 1
-            if pool is not self._pool:
-                await pool.close_if_unused()
 
     async def call(
         self,
@@ -208,7 +163,7 @@ class HTTP:
     async def close(self) -> None:
         """Close all connections. Calls in progress fail. Closing twice does no harm."""
         self._closed = True
-        await self._pool.transport.aclose()
+        await (self._given or self._pool).aclose()
 
     async def _exchange(
         self,
@@ -237,7 +192,7 @@ class HTTP:
                     content=content,
                     extensions={"timeout": self._times | {"read": self._limits.control_s + wait_s}},
                 )
-                async with self._connections() as transport:
+                async with nullcontext(self._given) if self._given else self._pool.lend(self._access.tls) as transport:
                     answer = await transport.handle_async_request(request)
                     try:
                         return answer.status_code, answer.headers.get, await _read(answer)
