@@ -10,6 +10,7 @@ from orbit.runtime import lease_clock
 from orbit.sdk.errors import SessionRefused
 
 if TYPE_CHECKING:
+    from orbit.protocol.events.frames import Proof
     from orbit.sdk.events.book import Book
     from orbit.sdk.events.connection import EventConnection
 
@@ -26,21 +27,27 @@ async def keep_renewing(connection: EventConnection, book: Book, lease_s: float)
     """
     while True:
         await lease_clock.sleep(lease_s / LOOKS)
-        proofs = book.to_renew(lease_clock.now())[:BATCH_MAX]
-        if not proofs:
-            continue
-        try:
-            renewed = await connection.renew(proofs)
-        except SessionRefused as error:
-            if not error.temporary:
-                raise
-            _log.warning("%s; renewing the leases later", error)
-            continue
-        for verdict, deadline, renew_at in renewed:
-            book.renewed(verdict, deadline, renew_at)
-            if verdict.code is not None:
-                _log.warning(
-                    "delivery %s: its lease cannot be renewed (%s); it may be delivered again while its handler runs",
-                    verdict.delivery_id,
-                    verdict.code,
-                )
+        due = book.to_renew(lease_clock.now())
+        for start in range(0, len(due), BATCH_MAX):
+            # Handlers can end while an earlier part is being renewed.
+            running = {proof.delivery_id for proof in book.to_renew(lease_clock.now())}
+            if proofs := [proof for proof in due[start : start + BATCH_MAX] if proof.delivery_id in running]:
+                await _renew(connection, book, proofs)
+
+
+async def _renew(connection: EventConnection, book: Book, proofs: list[Proof]) -> None:
+    try:
+        renewed = await connection.renew(proofs)
+    except SessionRefused as error:
+        if not error.temporary:
+            raise
+        _log.warning("%s; renewing the leases later", error)
+        return
+    for verdict, deadline, renew_at in renewed:
+        book.renewed(verdict, deadline, renew_at)
+        if verdict.code is not None:
+            _log.warning(
+                "delivery %s: its lease cannot be renewed (%s); it may be delivered again while its handler runs",
+                verdict.delivery_id,
+                verdict.code,
+            )

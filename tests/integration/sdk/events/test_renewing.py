@@ -63,3 +63,21 @@ async def test_renewals_are_only_sent_to_a_platform_that_knows_them() -> None:
             assert older.saw("event.renew") == []
             release.set()
             await counted(consumer, lambda counts: counts.acknowledged == 1)
+
+
+async def test_the_leases_of_more_handlers_than_fit_into_a_request_are_all_renewed() -> None:
+    release = asyncio.Event()
+
+    async def work(_: Delivery) -> None:
+        await release.wait()
+
+    options = {"limits": Limits(delivery_lease_s=3), "concurrency": 400}
+    async with FakeOrbit() as orbit, consuming(orbit.client(), orbit.subscription_id, Script(work), **options):
+        held = {orbit.emit(lease_s=3).delivery_id for _ in range(400)}
+        try:
+            await orbit.until(
+                lambda: held == {p.delivery_id for one in orbit.saw("event.renew") for p in one.deliveries}
+            )
+        finally:
+            release.set()
+        assert {one.epoch for one in orbit.deliveries.values()} == {1}
