@@ -1,17 +1,50 @@
-"""Files with secrets: who may read them. This module is below all others, because passwords, tokens and the keys of
-certificates have the same rule."""
+"""Files that users write: their encodings, and who may read those with secrets. This module is below all others,
+because passwords, tokens and the keys of certificates have the same rules."""
 
 from __future__ import annotations
 
+import codecs
+import io
+import json
 import os
 import stat
-from typing import Final
+from typing import Final, cast
 
 SECRET_FILE_BYTES: Final = 64 * 1024
+
+_KEEP_INVALID: Final = "orbit.keep_invalid"
+codecs.register_error(_KEEP_INVALID, lambda error: ("\udcff", cast("UnicodeDecodeError", error).end))
 
 
 class UnusableFile(Exception):
     """A file cannot be used. The message gives the reason, and quotes no contents."""
+
+
+class ToUTF8:
+    """Converts text as editors save it (UTF-8, -16 or -32, any line ends) to UTF-8 without a byte order mark.
+
+    No code page is guessed. What cannot be decoded becomes the byte 0xFF, so the reader refuses it at its position.
+    """
+
+    def __init__(self) -> None:
+        self._start = b""
+        self._decoder: io.IncrementalNewlineDecoder | None = None
+
+    def feed(self, data: bytes, *, final: bool) -> bytes:
+        """Convert the next piece."""
+        if self._decoder is None:
+            data = self._start + data
+            if len(data) < len(codecs.BOM_UTF32) and not final:
+                self._start = data
+                return b""
+            decoder = codecs.getincrementaldecoder(json.detect_encoding(data))(_KEEP_INVALID)
+            self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
+        return self._decoder.decode(data, final).encode(errors="surrogateescape")
+
+
+def to_utf8(data: bytes) -> bytes:
+    """Convert a whole file, as `ToUTF8` does."""
+    return ToUTF8().feed(data, final=True)
 
 
 def refusal(path: str | os.PathLike[str], status: os.stat_result, *, user: int) -> str | None:

@@ -1,4 +1,4 @@
-"""Submit the tasks of a file that has a JSON object on each line, and print a line for each.
+"""Submit the tasks of a file or a pipe, and print a line for each.
 
 What can be read at once is submitted with one request. So a large file needs few requests, and a program that writes
 to a pipe does not wait until there are enough lines.
@@ -6,62 +6,36 @@ to a pipe does not wait until there are enough lines.
 
 from __future__ import annotations
 
-import asyncio
 import os
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import IO, Final
 
 import msgspec
 
-from orbit.cli.run import Failed
-from orbit.protocol.errors import ErrorCode, InvalidJSON
+from orbit.cli.entries import LINE_BYTES, Entry, entries, is_file
+from orbit.cli.run import Failed, say
+from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
+from orbit.protocol.http.patterns import in_words
 from orbit.protocol.json import strict
+from orbit.protocol.json.typed import located, typed_id, typed_time
+from orbit.protocol.json.values import parse_key
 from orbit.sdk import (
     HTTPError,
     InvalidRequest,
     Limits,
     OrbitClient,
+    RecoverySafety,
     SubmitResult,
     SubmitTask,
     TaskSubmitted,
     TransportError,
 )
-from orbit.terminal.lines import Members, word
+from orbit.terminal.lines import Members, printable, word
 from orbit.terminal.printer import Printer
 
-_READ_BYTES: Final = 512 * 1024
-_LINE_BYTES: Final = Limits().request_body_bytes
+_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _AGAIN: Final = "You can run the same command again: tasks that were accepted are not submitted twice"
-
-
-class Lines:
-    """Splits a stream of bytes into lines with their numbers. A line that is too long is None."""
-
-    def __init__(self, max_bytes: int = _LINE_BYTES) -> None:
-        self._max_bytes = max_bytes
-        self._number = 0
-        self._rest = b""
-        self._too_long = False
-
-    def feed(self, data: bytes) -> Iterator[tuple[int, bytes | None]]:
-        """Return the lines that are complete now, without empty ones."""
-        *complete, rest = (self._rest + data).split(b"\n")
-        for one in complete:
-            yield from self._line(one)
-        self._too_long |= len(rest) > self._max_bytes
-        self._rest = b"" if self._too_long else rest
-
-    def end(self) -> Iterator[tuple[int, bytes | None]]:
-        """Return the last line, if it has no newline."""
-        if self._rest or self._too_long:
-            yield from self._line(self._rest)
-
-    def _line(self, content: bytes) -> Iterator[tuple[int, bytes | None]]:
-        self._number += 1
-        too_long, self._too_long = self._too_long or len(content) > self._max_bytes, False
-        if too_long or content.strip():
-            yield self._number, None if too_long else content
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +49,29 @@ class _Wanted:
 
 def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
     """Convert the members of a task. Raises InvalidRequest."""
+    clean = dict(members)
     try:
-        return msgspec.json.decode(strict.canonical(dict(members)), type=SubmitTask)
-    except msgspec.ValidationError as error:
-        raise InvalidRequest(str(error)) from None
+        for name, read in (("latest_start_at", typed_time), ("queue_id", typed_id)):
+            if isinstance(text := clean.get(name), str):
+                clean[name] = read(text, name)
+        task = msgspec.json.decode(strict.canonical(clean), type=SubmitTask)
+    except (msgspec.ValidationError, InvalidValue) as error:
+        raise InvalidRequest(in_words(str(error))) from None
+    except InvalidJSON:
+        raise InvalidRequest("an argument is not UTF-8") from None
+    if len(task.payload) > _PAYLOAD_BYTES:
+        raise InvalidRequest(f"payload: must not exceed {_PAYLOAD_BYTES} bytes")
+    if task.retry.max_delay_ms < task.retry.initial_delay_ms:
+        raise InvalidRequest("retry.max_delay_ms (--max-retry-delay): is less than initial_delay_ms (--retry-delay)")
+    return task
+
+
+def warn_of_single_attempt(tasks: Iterable[SubmitTask]) -> bool:
+    """Say so if an idempotent task has no attempt for a retry. Return whether there was one."""
+    found = any(one.recovery_safety == RecoverySafety.IDEMPOTENT and one.retry.max_attempts == 1 for one in tasks)
+    if found:
+        say("warning: an idempotent task with one attempt is never retried; add --max-attempts, such as 3")
+    return found
 
 
 async def submit_lines(
@@ -87,13 +80,26 @@ async def submit_lines(
     """Submit the task on each line, and print a result for each.
 
     A line has the members of a task and `operation_key`. Members that are missing come from `defaults`. Raise Failed if
-    a task was not accepted.
+    a task was not accepted. Raise InvalidRequest, before any request, for a mistake in a file or in a whole document.
     """
     defaults = {"queue_id": client.credentials.queue_id, **defaults}
     out = Printer(as_json, one_by_one=True)
-    refused = 0
-    async for lines in _available(file):
-        wanted = [_wanted(number, content, defaults) for number, content in lines]
+    descriptor = file.fileno()
+    if checked := is_file(descriptor):
+        start, check = os.lseek(descriptor, 0, os.SEEK_CUR), _Check(out)
+        async for lines in entries(descriptor):
+            check.add(_wanted(one, defaults) for one in lines)
+        check.end()
+        os.lseek(descriptor, start, os.SEEK_SET)
+    refused, warned = 0, False
+    wanted: list[_Wanted] = []
+    async for lines in entries(descriptor):
+        wanted = [_wanted(one, defaults) for one in lines]
+        if not checked and lines[0].item is not None:
+            check = _Check(out)
+            check.add(wanted)
+            check.end()
+        warned = warned or warn_of_single_attempt(one.task for one in wanted if isinstance(one.task, SubmitTask))
         results = iter(
             await client.submit_many((one.key, one.task) for one in wanted if isinstance(one.task, SubmitTask))
         )
@@ -105,55 +111,68 @@ async def submit_lines(
             lost |= isinstance(result, TransportError)
         if lost:
             raise Failed(f"no answer from the platform; stopped after line {lines[-1][0]}. {_AGAIN}")
+    if not wanted:
+        say("warning: --from has no tasks")
     if refused:
         raise Failed(f"{refused} of the tasks were not accepted. {_AGAIN}")
 
 
-async def _available(file: IO[bytes]) -> AsyncIterator[list[tuple[int, bytes | None]]]:
-    """Read the file; return at once as many lines as there are."""
-    lines = Lines()
-    while data := await _read(file.fileno()):
-        if some := list(lines.feed(data)):
-            yield some
-    if last := list(lines.end()):
-        yield last
+class _Check:
+    """Prints the mistakes of a file. It remembers each key, to find one that stands for two different tasks."""
+
+    def __init__(self, out: Printer) -> None:
+        self._out = out
+        self._keys: dict[str, tuple[int, int]] = {}
+        self._first = ""
+
+    def add(self, wanted: Iterable[_Wanted]) -> None:
+        for one in wanted:
+            if isinstance(problem := one.task, SubmitTask):
+                digest = hash(msgspec.json.encode(problem))
+                line, earlier = self._keys.setdefault(one.key, (one.number, digest))
+                if earlier == digest:
+                    continue
+                problem = InvalidRequest(f"line {one.number}: another task in line {line} has this operation_key")
+            self._out.members(_shown(one, problem))
+            self._first = self._first or printable(str(problem))
+
+    def end(self) -> None:
+        if self._first:
+            raise InvalidRequest(f"--from: {self._first}; nothing was submitted")
 
 
-async def _read(descriptor: int) -> bytes:
-    """Read what is there. Wait without blocking the event loop, so that Ctrl-C works."""
-    loop = asyncio.get_running_loop()
-    ready = asyncio.Event()
-    try:
-        loop.add_reader(descriptor, ready.set)
-    except PermissionError:
-        pass  # a regular file is always ready
-    else:
-        try:
-            await ready.wait()
-        finally:
-            loop.remove_reader(descriptor)
-    return os.read(descriptor, _READ_BYTES)
-
-
-def _wanted(number: int, content: bytes | None, defaults: Mapping[str, strict.Value]) -> _Wanted:
+def _wanted(entry: Entry, defaults: Mapping[str, strict.Value]) -> _Wanted:
+    number, content, item = entry
     key = ""
+    if content is None:
+        return _Wanted(number, key, InvalidRequest(f"line {number}: is longer than {LINE_BYTES} bytes"))
     try:
-        if content is None:
-            raise InvalidRequest(f"the line is longer than {_LINE_BYTES} bytes")
-        line = strict.parse(content, max_bytes=_LINE_BYTES)
-        if not isinstance(line, dict) or not isinstance(given := line.pop("operation_key", None), str):
-            raise InvalidRequest("the line must be an object with an operation_key")
-        key = given
+        line = strict.parse(content, max_bytes=len(content))
+        if not isinstance(line, dict) or "operation_key" not in line:
+            raise InvalidRequest("must be an object with an operation_key")
+        key = _key(line.pop("operation_key"))
+        parse_key(key, "operation_key")
         return _Wanted(number, key, task_of(_merged(defaults, line)))
-    except InvalidRequest as error:
-        return _Wanted(number, key, error)
     except InvalidJSON as error:
-        return _Wanted(number, key, InvalidRequest(str(error)))
+        reason = located(error, content, number)
+    except (InvalidRequest, InvalidValue) as error:
+        reason = f"line {number}{'' if item is None else f', task {item}'}: {error}"
+    return _Wanted(number, key, InvalidRequest(reason))
+
+
+def _key(given: strict.Value) -> str:
+    if isinstance(given, str):
+        return given
+    # Not 17.0 or 1.2e17: a program that writes those may have rounded the key.
+    if not (digits := strict.canonical(given)).isdigit():
+        raise InvalidRequest("operation_key: must be a string, or a number of digits only")
+    return digits.decode()
 
 
 def _merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value]) -> dict[str, strict.Value]:
     """Complete a line with the defaults, also inside `retry` and `labels`."""
-    merged = {**defaults, **line}
+    # Exports write null for an empty cell.
+    merged = {**defaults, **{name: value for name, value in line.items() if value is not None or name == "payload"}}
     for name in ("retry", "labels"):
         usual, own = defaults.get(name), line.get(name)
         if isinstance(usual, dict) and isinstance(own, dict):

@@ -10,10 +10,11 @@ from msgspec import UNSET
 from orbit.cli.run import Failed, print_answer, run
 from orbit.sdk import OrbitClient, QueueLimits
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("queue_id", "namespace", "environment", "name", "paused")
-_queue_id = click.argument("queue_id", required=False)
+_queue_id = click.argument("queue_id", type=IdArgument(), required=False)
 
 
 @click.group()

@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn, TypeVar
 import click
 import msgspec
 
+from orbit.protocol.http.patterns import in_words
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process.loop import run as run_loop
@@ -109,7 +110,7 @@ def _run(work: Coroutine[Any, Any, None], key: str | None) -> None:
 def _sentence(error: HTTPError | TransportError, key: str | None) -> str:
     text = str(error)
     if isinstance(error, HTTPError) and error.message is not None:
-        text += f": {''.join(sign if sign.isprintable() else ' ' for sign in error.message)}"
+        text += f": {''.join(sign if sign.isprintable() else ' ' for sign in in_words(error.message))}"
     if error.outcome_unknown and key is not None:
         text += f"; it may have been done; to find out, run the same command with --key {key}"
     return text

@@ -27,11 +27,12 @@ from orbit.sdk import (
     new_operation_key,
 )
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("subscription_id", "enabled", "event_types", "window", "attempt_budget")
 _DELIVERY_FIRST: Final = ("delivery_id", "state", "attempts", "attempt_budget", "event_id", "updated_at")
-_subscription_id = click.argument("subscription_id")
+_subscription_id = click.argument("subscription_id", type=IdArgument())
 
 
 _attempts = click.option(
@@ -54,7 +55,7 @@ def sub() -> None:
     "event_types",
     multiple=True,
     metavar="TYPE",
-    type=click.Choice([one.value for one in EventType]),
+    type=click.Choice([one.value for one in EventType], case_sensitive=False),
     help="Such as task.submitted; repeat the option for several. By default the four types for the result of a task.",
 )
 @click.option(
@@ -164,7 +165,7 @@ def deliveries(subscription_id: str, state: str | None, limit: int, after: str |
 
 
 @sub.command(epilog=examples("orbit sub grant DELIVERY_ID --attempts 5"))
-@click.argument("delivery_id")
+@click.argument("delivery_id", type=IdArgument())
 @_attempts
 @key_option
 @json_option
@@ -178,7 +179,7 @@ def grant(delivery_id: str, *, attempts: int, key: str | None, as_json: bool) ->
 
 
 @sub.command()
-@click.argument("delivery_id")
+@click.argument("delivery_id", type=IdArgument())
 @json_option
 def discard(delivery_id: str, *, as_json: bool) -> None:
     """Give up an EXPIRED delivery for good.

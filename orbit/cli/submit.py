@@ -8,12 +8,13 @@ from typing import IO, Final
 import click
 
 from orbit.cli.documents import given
-from orbit.cli.many import submit_lines, task_of
+from orbit.cli.many import submit_lines, task_of, warn_of_single_attempt
 from orbit.cli.run import key_option, operation_key, run, say
 from orbit.cli.watch import TASK_FIRST, check, show_result_option
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.tasks import DAY_MS, EXECUTION_MS_MIN
 from orbit.protocol.json import strict
+from orbit.protocol.json.typed import typed_time
 from orbit.protocol.json.values import parse_any_time
 from orbit.sdk import OrbitClient, RecoverySafety
 from orbit.terminal.durations import Duration, milliseconds
@@ -36,12 +37,13 @@ With --from, each line of the file is a task with its own operation_key:
   {"operation_key": "order-17", "handler": "invoice.send", "payload": {"order": 17}}
 
 A line can have all members of a task in the HTTP interface. The arguments of the command are the defaults. The command
-prints a result for each line. After an interruption, run it again: no task is submitted twice."""
+prints a result for each line. After an interruption, run it again: no task is submitted twice. A file is
+checked before anything is submitted; the lines of a pipe are submitted as they come."""
 
 
 def _utc(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
     try:
-        return None if value is None else parse_any_time(value, "time")[1]
+        return None if value is None else parse_any_time(typed_time(value, "time"), "time")[1]
     except InvalidValue as error:
         raise click.BadParameter(error.reason) from None
 
@@ -63,7 +65,9 @@ def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> d
 @click.option("--payload", default=None, help="The payload as JSON.")
 @click.option("--payload-file", type=click.File("rb"), default=None, help="A file with the payload; - is stdin.")
 @click.option(
-    "--idempotent", is_flag=True, help="It is safe to run the task twice, so retry it if its effect is unknown."
+    "--idempotent",
+    is_flag=True,
+    help="It is safe to run the task twice, so retry an unknown effect, up to --max-attempts.",
 )
 @click.option(
     "--max-attempts", type=click.IntRange(1, 100), default=1, show_default=True, help="Maximum number of attempts."
@@ -127,7 +131,7 @@ def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> d
     "lines",
     type=click.File("rb"),
     default=None,
-    help="Submit many tasks: a file with a JSON object on each line; - is stdin.",
+    help="Submit many tasks: a JSON object on each line, or a JSON array; - is stdin.",
 )
 @key_option
 @json_option
@@ -192,6 +196,7 @@ def submit(
 
     async def work(client: OrbitClient) -> None:
         wanted = task_of({"queue_id": client.credentials.queue_id, **members, "payload": content})
+        warn_of_single_attempt([wanted])
         task = (await client.submit_task(name, wanted)).task
         if not waiting:
             out(task)

@@ -32,6 +32,7 @@ from orbit.sdk import (
     TaskState,
 )
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import Members, members, shown, word
 from orbit.terminal.printer import Printer, json_option
 
@@ -39,7 +40,7 @@ _EVENT_FIRST: Final = ("record", *EVENT_FIRST)
 _AUDIT_FIRST: Final = ("record", "at", "action", "actor")
 _ATTEMPT_FIRST: Final = ("record", "epoch", "state", "outcome", "error_code", "retryable", "decision", "attempt_id")
 
-_task_id = click.argument("task_id")
+_task_id = click.argument("task_id", type=IdArgument())
 
 
 @click.group()
@@ -52,7 +53,7 @@ task.add_command(watch)
 
 
 @task.command()
-@click.argument("task_id", required=False)
+@click.argument("task_id", type=IdArgument(), required=False)
 @click.option("--key", default=None, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
 @json_option
 @show_result_option

@@ -13,6 +13,7 @@ from orbit.cli.pages import every
 from orbit.cli.run import Failed, run
 from orbit.sdk import OrbitClient, OrbitError, Task, TaskState
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import Members, members, shown
 from orbit.terminal.printer import Printer, json_option
 
@@ -31,7 +32,7 @@ _LOOK_S: Final = 1.0
 
 
 @click.command(epilog=examples("orbit task watch TASK_ID --show-result"))
-@click.argument("task_id")
+@click.argument("task_id", type=IdArgument())
 @show_result_option
 @json_option
 def watch(task_id: str, *, show_result: bool, as_json: bool) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from orbit.files import UnusableFile, read_secret_file
+from orbit.files import UnusableFile, read_secret_file, to_utf8
 
 BYTE_ORDER_MARK: Final = "\ufeff"
 _KINDS: Final = {
@@ -95,6 +95,7 @@ def clean(source: str, text: str) -> str:
 
     The message names the kind of the character, but nothing else of the text.
     """
+    text = text.removeprefix(BYTE_ORDER_MARK)
     lines = [line for line in text.split("\n") if line.strip(" \t\r")]
     text = ("\n".join(lines) if "\n" in text else text).removesuffix("\r")
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
@@ -116,7 +117,7 @@ def _kind(sign: str) -> str:
 
 def _read_text(variable: str, path: str) -> str:
     try:
-        content = read_secret_file(path).decode()
+        content = to_utf8(read_secret_file(path)).decode()
     except UnusableFile as error:
         raise SettingsError(variable, f"names a file that {error}") from None
     except UnicodeDecodeError:

@@ -36,7 +36,8 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
-from orbit.protocol.json.values import format_time, new_id, parse_id
+from orbit.protocol.json.typed import typed_id
+from orbit.protocol.json.values import format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
@@ -74,7 +75,7 @@ class OrbitClient:
     them, and each gets its own result, as if it had been sent alone.
 
     All methods raise HTTPError, TransportError and InvalidRequest. If a call is cancelled, its outcome is unknown, and
-    no resources stay open. Ids are 32 lowercase hexadecimal digits.
+    no resources stay open. Ids are 32 hexadecimal digits.
 
     If the credentials come from a file, and somebody replaces it, the client uses the new ones without a restart.
     """
@@ -157,7 +158,7 @@ class OrbitClient:
         `payload` is any value that msgspec can write as JSON. `key` is the operation key, such as the number of an
         order. Safe to repeat with the same key and arguments, also from another process: this gives the same task.
         Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so the
-        platform retries it if its effect is unknown. `submit_task` has more options.
+        platform retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
 
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
 
@@ -181,6 +182,7 @@ class OrbitClient:
             )
         except Unfit as error:
             raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
+        self._tasks.warn_of_single_attempt(task)
         with tracing.submission(task.queue_id, handler):
             accepted = await patiently(lambda: self._tasks.submit(name, task), patience_s)
         return self._handle(accepted.task.task_id, accepted.created)
@@ -332,6 +334,7 @@ class OrbitClient:
         after: str | None = None,
     ) -> ReplayPage:
         """Return one page of the ids of events that `read_events` can read, oldest first. Safe to repeat."""
+        task_id = task_id and _id(task_id, "task_id")
         given = {"source": source, "since": since and format_time(since), "task_id": task_id, "after": after}
         query = {name: str(value) for name, value in given.items() if value is not None}
         return await self._http.call("GET", f"{_subscription(subscription_id)}/events", ReplayPage, query=query)
@@ -388,7 +391,7 @@ class OrbitClient:
 
 def _id(value: str, name: str) -> str:
     try:
-        return parse_id(value, name)
+        return typed_id(value, name)
     except InvalidValue as error:
         raise InvalidRequest(str(error)) from None
 

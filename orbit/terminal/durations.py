@@ -9,8 +9,14 @@ from typing import Any, Final
 import click
 
 _UNITS: Final = {"d": "days", "h": "hours", "m": "minutes", "s": "seconds", "ms": "milliseconds"}
-_WHOLE: Final = re.compile(r"([0-9]{1,6}(ms|[dhms])){1,5}")
-_PART: Final = re.compile(r"([0-9]+)(ms|[dhms])")
+_SPELLINGS: Final = {
+    spelling: name
+    for short, name in {**_UNITS, "w": "weeks", "hr": "hours", "min": "minutes", "sec": "seconds"}.items()
+    for spelling in (short, name, name.removesuffix("s"))
+}
+# Not three digits after the point, because 1.000s can mean a thousand seconds.
+_PART: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,2})?) ?([A-Za-z]+) ?")
+_WHOLE: Final = re.compile(f"(?:{_PART.pattern}){{1,5}}")
 
 
 class Duration(click.ParamType[timedelta]):
@@ -26,9 +32,11 @@ class Duration(click.ParamType[timedelta]):
         """Convert the text of an argument."""
         if isinstance(value, timedelta):
             return value
-        if _WHOLE.fullmatch(value) is None:
+        parts = _PART.findall(value) if _WHOLE.fullmatch(value.strip()) else []
+        # M can mean months.
+        if not parts or any(unit == "M" or unit.lower() not in _SPELLINGS for _, unit in parts):
             self.fail("must be a duration such as 500ms, 90s, 1h30m or 7d", param, ctx)
-        duration = sum((timedelta(**{_UNITS[unit]: int(n)}) for n, unit in _PART.findall(value)), timedelta())
+        duration = sum((timedelta(**{_SPELLINGS[unit.lower()]: float(n)}) for n, unit in parts), timedelta())
         if not self._shortest <= duration <= self._longest:
             self.fail(f"must be between {in_words(self._shortest)} and {in_words(self._longest)}", param, ctx)
         return duration

@@ -15,12 +15,13 @@ from typing import Final, Self
 
 import msgspec
 
-from orbit.files import UnusableFile, read_secret_file
+from orbit.files import UnusableFile, read_secret_file, to_utf8
 from orbit.network.trust import ClientCertificate
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.json import strict
-from orbit.protocol.json.values import Secret, parse_id
-from orbit.runtime.settings import BYTE_ORDER_MARK, Environment, SettingsError
+from orbit.protocol.json.typed import located, typed_id
+from orbit.protocol.json.values import Secret
+from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 
 _TOKEN: Final = re.compile(r"[!-~]{16,512}")
@@ -68,20 +69,19 @@ class Credentials:
         credentials file. The message names `source` and the reason, but never quotes the file.
         """
         try:
-            content = read_secret_file(path)
+            content = to_utf8(read_secret_file(path))
         except UnusableFile as error:
             raise InvalidConfiguration(f"{source}: {error}") from None
-        if content.startswith(BYTE_ORDER_MARK.encode()):
-            raise InvalidConfiguration(
-                f"{source}: is not a credentials file: it begins with a byte order mark; save it as UTF-8 without one"
-            )
+        file, reason = None, ""
         try:
             strict.parse(content, max_bytes=len(content))
             file = msgspec.json.decode(content, type=_File)
-        except (InvalidJSON, msgspec.ValidationError):
-            file = None
+        except InvalidJSON as error:
+            reason = located(error, content)
+        except msgspec.ValidationError as error:
+            reason = str(error)  # only names of members and types
         if file is None:
-            raise InvalidConfiguration(f"{source}: is not a credentials file")
+            raise InvalidConfiguration(f"{source}: is not a credentials file: {reason}")
         return cls(
             queue_id=_queue_id(file.queue_id, f"{source}: queue_id"),
             token=parse_token(file.token, f"{source}: token"),
@@ -108,9 +108,9 @@ class Credentials:
             certificate = _certificate(environment)
         except SettingsError as error:
             raise InvalidConfiguration(str(error)) from None
-        secret = None if token is None else parse_token(token, "ORBIT_TOKEN")
+        secret = None if token is None else parse_token(token.strip(" "), "ORBIT_TOKEN")
         if queue_id is not None:
-            _queue_id(queue_id, "ORBIT_QUEUE_ID")
+            queue_id = _queue_id(queue_id, "ORBIT_QUEUE_ID")
         again = partial(cls.from_environment, {name: variables[name] for name in _VARIABLES if name in variables})
         if path is None:
             if secret is None or queue_id is None:
@@ -147,6 +147,6 @@ def parse_token(text: str, source: str) -> Secret:
 
 def _queue_id(text: str, source: str) -> str:
     try:
-        return parse_id(text, source)
+        return typed_id(text, source)
     except InvalidValue as error:
         raise InvalidConfiguration(str(error)) from None

@@ -9,15 +9,16 @@ A platform that does not know requests for many tasks gets one request for each 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias, TypeVar
 
-from msgspec import UNSET, Raw, Struct, UnsetType
+from msgspec import UNSET, Raw, Struct, UnsetType, structs
 from msgspec.structs import asdict
 
 from orbit import tracing
-from orbit.protocol.errors import ErrorCode
+from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.batch import (
     READ_MAX,
     SUBMIT_MAX,
@@ -27,7 +28,8 @@ from orbit.protocol.http.batch import (
     SubmitVerdicts,
     TaskSubmitted,
 )
-from orbit.protocol.http.tasks import CancelTask, ErrorBody, SubmitTask, Task, TaskAccepted, to_json
+from orbit.protocol.http.tasks import CancelTask, ErrorBody, RecoverySafety, SubmitTask, Task, TaskAccepted, to_json
+from orbit.protocol.json.typed import typed_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.grouped_calls import GroupedCalls, own_copy
@@ -36,6 +38,8 @@ from orbit.sdk.http.transport import CONNECTIONS, HTTP, check_operation_key
 
 _UNKNOWN_PATH: Final = frozenset({ErrorCode.NOT_FOUND, ErrorCode.METHOD_NOT_ALLOWED})
 _UNREADABLE: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.PAYLOAD_TOO_LARGE})
+
+_log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 SubmitResult: TypeAlias = TaskSubmitted | OrbitError
@@ -62,8 +66,15 @@ class TaskCalls:
         # does not refuse calls that it would accept one by one.
         self._size_bytes = limits.request_body_bytes
         self._one_by_one = False
+        self._warned = False
         self._submits = GroupedCalls(self._submit_group, calls=SUBMIT_MAX, size_bytes=self._size_bytes)
         self._reads = GroupedCalls(self._read_group, calls=READ_MAX)
+
+    def warn_of_single_attempt(self, task: SubmitTask) -> None:
+        """Log once that an idempotent task will not be retried."""
+        if task.recovery_safety == RecoverySafety.IDEMPOTENT and task.retry.max_attempts == 1 and not self._warned:
+            self._warned = True
+            _log.warning("idempotent=True retries nothing with max_attempts=1; raise max_attempts")
 
     async def submit(self, operation_key: str, task: SubmitTask) -> TaskAccepted:
         """Submit one task."""
@@ -104,6 +115,11 @@ class TaskCalls:
         await self._reads.drained()
 
     def _entry(self, operation_key: str, task: SubmitTask) -> _Entry:
+        if task.latest_start_at is not UNSET:
+            try:
+                task = structs.replace(task, latest_start_at=typed_time(task.latest_start_at, "latest_start_at"))
+            except InvalidValue as error:
+                raise InvalidRequest(str(error)) from None
         content = to_json(task)
         if len(content) > self._size_bytes:
             raise InvalidRequest(f"task: is larger than {self._size_bytes} bytes")

@@ -83,7 +83,7 @@ def _checked(data: bytes, limits: Limits) -> str:
 def _base(value: object) -> object:
     """Convert an instance of a subclass to its built-in class, without running the subclass's code."""
     for kind, convert in _BASES.items():
-        if issubclass(type(value), kind):
+        if issubclass(type(value), kind) and type(value) is not bool:  # the key True is not the key 1
             return convert(value)
     raise TypeError
 
@@ -109,6 +109,10 @@ def _unfit_part(value: object, check: Callable[[object], object]) -> str:
         for _ in range(RESULT_DEPTH_MAX + 1):
             step, value = next((step, part) for step, part in _parts(value) if not _fits(part, check))
             path += step
+    with suppress(BaseException):
+        if isinstance(value, dict):
+            key = next(key for key in value if not _fits({key: 0}, _json))
+            return f"{class_name(key)} as a key at {path}"
     return f"{class_name(value)} at {path}"
 
 

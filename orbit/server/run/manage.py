@@ -10,7 +10,7 @@ import click
 
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import Secret, parse_id, parse_name
+from orbit.protocol.json.values import Secret, parse_name
 from orbit.protocol.limits import Limits
 from orbit.runtime.output import write_lines
 from orbit.runtime.process.loop import run
@@ -29,6 +29,7 @@ from orbit.server.services import credentials as credential_service
 from orbit.server.services import names, retention
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.printer import Printer, json_option
 
 if TYPE_CHECKING:
@@ -43,13 +44,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def _checked_id(_: click.Context, __: click.Parameter, value: str) -> str:
-    try:
-        return parse_id(value, "id")
-    except InvalidValue as error:
-        raise click.BadParameter(error.reason) from None
-
-
 def _checked_name(_: click.Context, __: click.Parameter, value: str) -> str:
     try:
         return parse_name(value, "name")
@@ -57,7 +51,7 @@ def _checked_name(_: click.Context, __: click.Parameter, value: str) -> str:
         raise click.BadParameter(error.reason) from None
 
 
-_credential_id: Final = click.argument("credential_id", callback=_checked_id)
+_credential_id: Final = click.argument("credential_id", type=IdArgument())
 
 
 @click.group()
@@ -200,7 +194,7 @@ def create_queue(name: str, *, namespace: str, environment: str) -> None:
     "retention",
     epilog=examples("orbit-admin queue retention QUEUE_ID --days 90", "orbit-admin queue retention QUEUE_ID --forever"),
 )
-@click.argument("queue_id", callback=_checked_id)
+@click.argument("queue_id", type=IdArgument())
 @click.option("--days", type=click.IntRange(1, 36_500), default=None, help="Keep finished tasks for so many days.")
 @click.option("--forever", is_flag=True, help="Keep them forever, as at first.")
 def set_retention(queue_id: str, *, days: int | None, forever: bool) -> None:

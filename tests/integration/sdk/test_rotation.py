@@ -84,7 +84,8 @@ async def test_everything_goes_on_after_the_credentials_file_was_replaced_and_th
         await rows(node, REVOKE, id=new["credential_id"])
         with pytest.raises(HTTPError, match="UNAUTHENTICATED"):
             await producer.get_task(task)
-        assert "credentials file: is not a credentials file; continuing with the earlier credentials" in caplog.text
+        assert "credentials file: is not a credentials file: " in caplog.text
+        assert "; continuing with the earlier credentials" in caplog.text
         _replace(path, await fresh_credentials(platform_dsn, **names))
         assert (await producer.get_task(task)).state == "SUCCEEDED"
         assert credentials["token"] not in caplog.text

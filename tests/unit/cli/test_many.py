@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit.cli.many import Lines
+from orbit.cli.entries import Lines
 
 
 def test_lines_keep_their_numbers_and_empty_ones_are_left_out() -> None:

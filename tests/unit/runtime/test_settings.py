@@ -66,7 +66,7 @@ def test_a_variable_and_a_file_lose_the_line_end_at_their_end_and_nothing_else(
         ("hidden\n\nmore", "contains a line end"),
         ("hid\r\nden", "contains a line end"),
         ("hidden\t", "contains a tab"),
-        ("\ufeffhidden", "contains a byte order mark"),
+        ("hid\ufeffden", "contains a byte order mark"),
         ("hidden\u00a0", "contains a non-breaking space"),
         ("hid\u200bden", "contains an invisible character"),
         ("hid\x00den", "contains a control character"),

@@ -353,7 +353,7 @@ def test_every_call_says_whether_it_may_be_repeated() -> None:
     assert [name for name in CALLS if "Safe to repeat" not in (getattr(OrbitClient, name).__doc__ or "")] == []
 
 
-@pytest.mark.parametrize("value", ["", "A" * 32, "../tasks", ID + "/cancel", ID + "\n"])
+@pytest.mark.parametrize("value", ["", "g" * 32, "../tasks", ID + "/cancel", ID + "\n0"])
 async def test_an_id_that_is_none_is_not_sent(value: str) -> None:
     def serve(_: httpx.Request) -> httpx.Response:
         raise AssertionError("it was sent")

@@ -18,6 +18,8 @@ ANY = Duration(timedelta(milliseconds=500), timedelta(days=30))
         ("500ms", timedelta(milliseconds=500)),
         ("90s", timedelta(seconds=90)),
         ("1h30m", timedelta(minutes=90)),
+        *((text, timedelta(minutes=90)) for text in ("1.5h", " 1H 30min ", "90 minutes")),
+        ("1w", timedelta(days=7)),
         ("30d", timedelta(days=30)),
         ("1m500ms", timedelta(seconds=60.5)),
     ],
@@ -29,7 +31,10 @@ def test_a_duration_has_units(text: str, duration: timedelta) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        *((text, "such as 500ms") for text in ("", "5", "s", "-1s", "1.5h", "1 h", "1H", "٣s", "1w", "1234567s")),
+        *(
+            (text, "such as 500ms")
+            for text in ("", "5", "s", "-1s", "1.000s", "1,5h", "3M", "٣s", "1 month", "1234567s")
+        ),
         ("499ms", "between 500ms and 30d"),
         ("31d", "between 500ms and 30d"),
         ("999999d999999d", "between 500ms and 30d"),

@@ -55,12 +55,12 @@ def test_members_of_a_newer_bootstrap_are_ignored(file: Path) -> None:
 @pytest.mark.parametrize(
     ("change", "rule"),
     [
-        ({"queue_id": "A" * 32}, "queue_id: must be 32 lowercase"),
-        ({"queue_id": 7}, "is not a credentials file"),
+        ({"queue_id": "g" * 32}, "queue_id: must be 32 hex"),
+        ({"queue_id": 7}, "queue_id"),
         ({"token": "short"}, "token: must be 16 to 512 visible ASCII"),
         ({"token": TOKEN + "\n"}, "token: must be 16 to 512 visible ASCII"),
         ({"token": "x" * 513}, "token: must be 16 to 512 visible ASCII"),
-        ({"permissions": None}, "is not a credentials file"),
+        ({"permissions": None}, "permissions"),
     ],
 )
 def test_a_wrong_member_is_named_and_not_quoted(file: Path, change: dict[str, Any], rule: str) -> None:
@@ -79,10 +79,22 @@ def test_what_is_no_credentials_file_is_refused(file: Path, text: str) -> None:
         Credentials.load(file)
 
 
-def test_a_byte_order_mark_is_named(file: Path) -> None:
-    file.write_text("\ufeff" + json.dumps(CONTENT))
-    with pytest.raises(InvalidConfiguration, match="begins with a byte order mark"):
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_files_from_windows_are_read(file: Path, encoding: str) -> None:
+    clean = Credentials.load(file)
+    file.write_text(json.dumps(CONTENT | {"queue_id": QUEUE.upper()}, indent=2), encoding, newline="\r\n")
+    assert Credentials.load(file) == clean
+    file.write_text(f"{TOKEN} \r\n", encoding)
+    found = Credentials.from_environment({"ORBIT_TOKEN_FILE": str(file), "ORBIT_QUEUE_ID": QUEUE.upper()})
+    assert (found.token, found.queue_id) == (clean.token, QUEUE)
+
+
+def test_damage_is_named_with_its_position_and_without_the_token(file: Path) -> None:
+    file.write_text(f'{{\n  "token": "{TOKEN}')
+    with pytest.raises(InvalidConfiguration, match="line 2, column 12: a string does not end") as caught:
         Credentials.load(file)
+    assert TOKEN not in str(caught.value)
+    assert caught.value.__context__ is None
 
 
 def test_a_token_of_the_environment_loses_its_line_end(file: Path) -> None:

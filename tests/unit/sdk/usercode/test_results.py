@@ -134,3 +134,10 @@ def test_a_payload_can_be_null_and_has_no_limit_here_but_is_strict_too() -> None
     assert len(payload_of(["a" * 100] * 10_000)) > 1_000_000
     with pytest.raises(Unfit, match=r"float at \$\[1\]"):
         payload_of([None, float("nan")])
+
+
+@pytest.mark.parametrize("write", [payload_of, lambda value: text_of(value, Limits())])
+def test_the_key_true_does_not_become_the_key_1(write: Callable[[object], object]) -> None:
+    with pytest.raises(Unfit, match=r"bool as a key at \$\.x"):
+        write(Row({True: 3}))
+    assert write({1: True}) == write({"1": True})

@@ -1,0 +1,21 @@
+"""Ids as arguments of commands."""
+
+from __future__ import annotations
+
+import click
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.typed import typed_id
+
+
+class IdArgument(click.ParamType[str]):
+    """An id of 32 hexadecimal digits."""
+
+    name = "id"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Check the id, or end the command with a message."""
+        try:
+            return typed_id(value, "id")
+        except InvalidValue as error:
+            self.fail(error.reason, param, ctx)
