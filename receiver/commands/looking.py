@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.mysql.lane import Lane
+from orbit.protocol.errors import InvalidJSON
+from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
 from orbit.terminal.lines import word
 from receiver.inbox.look import Look
@@ -48,12 +50,31 @@ async def looking(settings: Settings) -> AsyncIterator[Look]:
 
 def members_of(stored: StoredEvent) -> Members:
     """Return the members of an event, with what the inbox knows about it. `event_id` is always that of the row."""
-    event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
-    event_id, in_text = word(stored.event_id), event.get("event_id", msgspec.Raw(b"null"))
-    return {
-        **event,
+    event_id = word(stored.event_id)
+    row = {
         "event_id": event_id,
-        **({} if bytes(in_text) == bytes(event_id) else {ID_IN_TEXT: in_text}),
         "accepted_at": word(format_time(stored.accepted_at)),
         "outcome": word("applied" if stored.applied else "stale"),
     }
+    if damaged := damage("event", stored.event, is_object=True):
+        return row | damaged
+    event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
+    in_text = event.get("event_id", msgspec.Raw(b"null"))
+    return event | ({} if bytes(in_text) == bytes(event_id) else {ID_IN_TEXT: in_text}) | row
+
+
+def document(name: str, text: str) -> Members:
+    """Return stored JSON as a member, or its `damage`."""
+    return damage(name, text) or {name: msgspec.Raw(text.encode())}
+
+
+def damage(name: str, text: str, *, is_object: bool = False) -> Members:
+    """Return the member `damage` if a stored text cannot be read, and otherwise nothing."""
+    data = text.encode()
+    try:
+        if isinstance(strict.parse(data, max_bytes=len(data)), dict) or not is_object:
+            return {}
+        reason = "it is not an object"
+    except InvalidJSON as error:
+        reason = f"{error.reason} at byte {error.offset} of {len(data)}"
+    return {"damage": word(f"the stored {name} is cut off or changed: {reason}; run: receiver verify")}

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient
@@ -17,6 +18,7 @@ from receiver.commands.progress import progress
 from receiver.commands.run import USAGE, fail, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
 from receiver.consume import scope
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn
+from receiver.startup import check_again
 from receiver.upkeep.horizon import read_horizon
 from receiver.upkeep.prune import Pruned, Pruner
 
@@ -81,6 +83,12 @@ async def _prune(
         horizon = await read_horizon(client)
     async with Reader(dsn) as reader:
         length = await reader.size()
+    if not dry_run:
+        lane = Lane(dsn, name="receiver-prune-check")
+        try:
+            await check_again(lane)
+        finally:
+            await lane.close()
     with progress("pruning", length) as shown:
         async with Pruner(dsn, **scope(settings), progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending

@@ -15,12 +15,12 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, TransportError, new_operation_key
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.binding import check_binding
-from receiver.commands.looking import looking
+from receiver.commands.looking import damage, document, looking
 from receiver.commands.run import FAILURE, fail, print_lines, read_settings, run, say
-from receiver.commands.show import IdArgument
 from receiver.consume import NOT_AVAILABLE, arguments, scope
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed
@@ -30,6 +30,7 @@ from receiver.quarantine.refusal import different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
 from receiver.settings import load, load_consume
+from receiver.startup import check_again, check_at_start
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Coroutine, Sequence
@@ -92,10 +93,14 @@ def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
             if entry.recorded_event_id is not None:
                 stored = await look.event(entry.recorded_event_id)
                 if stored is not None:
-                    shown["different_members"] = msgspec.Raw(msgspec.json.encode(different(stored.event, text)))
+                    shown |= (
+                        damage("event", stored.event, is_object=True)
+                        or damage("refused event", text, is_object=True)
+                        or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
+                    )
                     if body_of(stored.event, stored.sha256) is Body.CHANGED:
                         shown["detail"] = word(CHANGED)
-        return shown | ({"event": msgspec.Raw(text.encode())} if show_event else {})
+        return shown | (document("event", text) if show_event else {})
 
     configure_logging("WARNING")
     found = run(work(read_settings(load)))
@@ -124,6 +129,7 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> No
         done = failed = 0
         lane = Lane(settings.dsn, name="receiver-retry")
         try:
+            await check_at_start(lane)
             await _check_binding(lane, settings)
             store = Store(lane, **arguments(settings))
             async with _opened(settings) as rows:
@@ -163,7 +169,7 @@ def discard(delivery_ids: Sequence[str], *, in_orbit: bool) -> None:
     """
 
     async def work(settings: Settings) -> list[str]:
-        async with _opened(settings) as rows:
+        async with _opened(settings, checked=True) as rows:
             problems = [_unknown(one) for one in delivery_ids if not await rows.discard(one)]
         if in_orbit and not problems:
             async with OrbitClient(settings.url, settings.credentials) as client:
@@ -244,9 +250,11 @@ def grant(delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> No
 
 
 @asynccontextmanager
-async def _opened(settings: Settings) -> AsyncIterator[Quarantine]:
+async def _opened(settings: Settings, *, checked: bool = False) -> AsyncIterator[Quarantine]:
     lane = Lane(settings.dsn, name="receiver-quarantine")
     try:
+        if checked:
+            await check_again(lane)
         yield Quarantine(lane, **scope(settings))
     finally:
         await lane.close()

@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit.mysql.lane import Lane
-from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_id
 from orbit.runtime.logs import configure_logging
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from receiver.checks.examine import examine
 from receiver.checks.reading import Reader
 from receiver.checks.rebuild import choose, rebuild
@@ -23,15 +22,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 
-def _task_id(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
-    try:
-        return None if value is None else parse_id(value, "ID")
-    except InvalidValue as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command("rebuild-view", epilog=examples("receiver rebuild-view --dry-run", "receiver rebuild-view"))
-@click.option("--task", "task_id", metavar="ID", callback=_task_id, help="Only rebuild the view of this task.")
+@click.option("--task", "task_id", metavar="ID", type=IdArgument(), help="Only rebuild the view of this task.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say how many views would change.")
 @click.option(
     "--include-refused",

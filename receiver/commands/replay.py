@@ -18,10 +18,10 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
 from receiver.binding import BindingRefused, bind, check_binding
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, fail, log_level_option, print_lines, read_settings, run, say
-from receiver.commands.show import IdArgument
 from receiver.consume import arguments, find_subscription
 from receiver.inbox.store import Store
 from receiver.replay import Replayed, Selection, replaying
@@ -41,7 +41,7 @@ class _Since(click.ParamType[datetime]):
         with suppress(click.BadParameter, OverflowError):
             return datetime.now(UTC) - _AGO.convert(value, param, ctx)
         try:
-            time = datetime.fromisoformat(value)
+            time = datetime.fromisoformat(value.strip().upper().removesuffix("UTC").rstrip())
             return time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
         except (ValueError, OverflowError):
             self.fail("must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h", param, ctx)

@@ -8,14 +8,15 @@ import click
 import msgspec
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import format_time, parse_id, parse_key
+from orbit.protocol.json.values import format_time, parse_key
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient
+from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import shown, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.commands.looking import EVENT_FIRST, ID_IN_TEXT, looking, members_of
+from receiver.commands.looking import EVENT_FIRST, ID_IN_TEXT, damage, document, looking, members_of
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
-from receiver.find import by_key, last_told, told_by
+from receiver.find import Told, by_key, told_by
 from receiver.inbox.body import Body, body_of
 from receiver.settings import load
 
@@ -27,19 +28,6 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 _SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
-
-
-class IdArgument(click.ParamType[str]):
-    """An id of 32 hexadecimal digits."""
-
-    name = "id"
-
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Check the id, or end the command with a message."""
-        try:
-            return parse_id(value, "id")
-        except InvalidValue as error:
-            self.fail(error.reason, param, ctx)
 
 
 def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
@@ -84,14 +72,16 @@ def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_jso
             "created_at": format_time(view.created_at),
             "updated_at": format_time(view.updated_at),
         }
-        result = {} if view.result is None else {"result": msgspec.Raw(view.result.encode())}
-        told = await last_told(look, view)
+        result = {} if view.result is None else document("result", view.result)
+        last = await look.events([view.last_event_id])
+        told = told_by(last[0]) if last else Told()
+        damaged = damage("event", last[0].event, is_object=True) if last else {}
         about = {
             name: msgspec.Raw(msgspec.json.encode(value))
             for name in ("error_code", "key", "handler", "retry_of", "labels")
             if (value := getattr(told, name))
         }
-        return {name: word(value) for name, value in found.items()} | about | result
+        return {name: word(value) for name, value in found.items()} | about | damaged | result
 
     _print(work, f"task {task_id}" if key is None else f"key {key}", (), as_json=as_json, show_result=show_result)
 

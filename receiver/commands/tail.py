@@ -74,6 +74,8 @@ def tail(lines: int, *, as_json: bool) -> None:
                 try:
                     events, missed = await source.next(lines)
                 except NotCommitted as error:
+                    if not error.kind.passes:
+                        raise
                     if not away:
                         say(f"{error}; trying again")
                     away = True

@@ -73,6 +73,9 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     assert (shown.code, found["recorded_sha256"], found["event"]["event_id"]) == (0, "0" * 64, taken["event_id"])
     assert "state" in found["different_members"]
     assert found["detail"] == "the stored row was changed after it arrived; run: receiver verify"
+    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 3) WHERE event_id = %s", taken["event_id"])
+    (cut,) = await ran(show, variables=variables)
+    assert "cut off" in cut.objects[0]["damage"]
     assert (status.code, status.objects[0]["quarantined"]) == (1, 3)
     advice = "database: refused events wait for a person: 3; run: receiver quarantine list"
     assert advice in status.objects[0]["problems"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 from typing import TYPE_CHECKING
@@ -10,6 +11,7 @@ from receiver.commands import tail
 from receiver.commands.tail import Tail
 from receiver.inbox.look import INDEX, Look
 from tests.support.receiver.bench import NAME
+from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
 from tests.support.wire.events import QUEUE, an_event, an_id
 
@@ -69,3 +71,32 @@ async def test_it_ends_with_a_signal(receiver: Bench) -> None:
         process.send(signal.SIGINT)
         assert await process.ended() == (0, "")
     assert f" outcome=applied event_type=task.succeeded task_id={'c' * 32} task_version=1 event_id={an_id(1)} " in line
+
+
+async def test_a_wrong_password_ends_it(receiver: Bench) -> None:
+    variables = variables_without_orbit(receiver.dsns.run)
+    variables["ORBIT_RECEIVER_DSN"] = variables["ORBIT_RECEIVER_DSN"].replace("@", "wrong@")
+    (answer,) = await ran("tail", variables=variables)
+    assert answer.code == 1
+    assert "password" in answer.said[-1]
+
+
+async def test_the_readers_name_a_text_that_is_cut_off(receiver: Bench) -> None:
+    await receiver.store().apply(an_event(1, result="some text"))
+    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")
+    receiver.sql("UPDATE receiver_task_views SET result = LEFT(result, 3)")
+    variables = variables_without_orbit(receiver.dsns.run)
+    event, task, verified = await ran(
+        f"show event {an_id(1).upper()} --json",
+        f"show task {'C' * 32} --show-result --json",
+        "verify",
+        variables=variables,
+    )
+    async with ReceiverProcess("tail", "--json", variables=variables) as process, asyncio.timeout(30):
+        assert process._process is not None
+        assert process._process.stdout is not None
+        line = json.loads(await process._process.stdout.readline())
+    assert (line["event_id"], event.objects[0]["intact"]) == (an_id(1), False)
+    assert all("cut off" in one["damage"] for one in (line, event.objects[0], task.objects[0]))
+    assert verified.code == 1
+    assert an_id(1) in verified.out
