@@ -54,7 +54,8 @@ def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
         for name, read in (("latest_start_at", typed_time), ("queue_id", typed_id)):
             if isinstance(text := clean.get(name), str):
                 clean[name] = read(text, name)
-        task = msgspec.json.decode(strict.canonical(clean), type=SubmitTask)
+        # Exports write 3 as 3.0 or "3". The payload is not converted.
+        task = msgspec.json.decode(strict.canonical(clean), type=SubmitTask, strict=False)
     except (msgspec.ValidationError, InvalidValue) as error:
         raise InvalidRequest(in_words(str(error))) from None
     except InvalidJSON:
@@ -176,7 +177,7 @@ def _merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Valu
     for name in ("retry", "labels"):
         usual, own = defaults.get(name), line.get(name)
         if isinstance(usual, dict) and isinstance(own, dict):
-            merged[name] = {**usual, **own}
+            merged[name] = usual | {member: value for member, value in own.items() if value is not None}
     return merged
 
 

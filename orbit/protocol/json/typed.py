@@ -13,8 +13,10 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 _HINTS: Final = (
     (re.compile(r"//|/\*|#"), "JSON has no comments"),
     (re.compile("['\u2018\u201c\u201d\u201e]"), 'JSON needs straight double quotes (")'),
-    (re.compile("True|False|None"), "JSON has true, false and null"),
+    (re.compile("```"), "remove the Markdown fence"),
+    (re.compile("True|False|None|NaN|Infinity"), "JSON only has the words true, false and null"),
     (re.compile("[\u00a0\u200b\ufeff\x00\x1a]"), "there is an invisible character"),
+    (re.compile("[A-Za-z_]+[,;:=\t]"), "this must be JSON, not CSV or YAML, with texts in double quotes"),
 )
 
 

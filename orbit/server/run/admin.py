@@ -60,7 +60,7 @@ def bootstrap(*, output: Path, **given: Any) -> None:
     credential only allows submitting, reading and cancelling tasks.
     """
     dsn = database(Environment(os.environ))
-    hand_over(output, lambda: make_credential(dsn, **given))
+    hand_over(output, lambda: make_credential(manage.durable(dsn), **given))
 
 
 for _command in (manage.credentials, manage.queue, manage.namespace, manage.application, manage.prune, completion):

@@ -25,6 +25,7 @@ from orbit.server.run.command import (
     hand_over,
     output_option,
 )
+from orbit.server.run.startup import check_server_of
 from orbit.server.services import credentials as credential_service
 from orbit.server.services import names, retention
 from orbit.terminal.durations import Duration
@@ -84,7 +85,7 @@ def create(*, output: Path, **given: Any) -> None:
     Like `orbit-admin bootstrap`, but a misspelled name is an error, and does not create anything.
     """
     dsn = database(Environment(os.environ))
-    hand_over(output, lambda: bootstrap(dsn, create_names=False, **given))
+    hand_over(output, lambda: bootstrap(durable(dsn), create_names=False, **given))
 
 
 @credentials.command(
@@ -110,7 +111,7 @@ def rotate(credential_id: str, *, keep_old_for: timedelta | None, output: Path) 
     async def work(tx: Transaction) -> credential_service.Credential:
         return await credential_service.rotate(tx, credential_id, token, keep=keep_old_for)
 
-    hand_over(output, lambda: file_of(run(administer(dsn, work)), token))
+    hand_over(output, lambda: file_of(run(administer(durable(dsn), work)), token))
 
 
 @credentials.command()
@@ -122,6 +123,7 @@ def revoke(credential_id: str) -> None:
     its running tasks, so stop it first, or use `rotate`. Safe to repeat.
     """
     with errors_end_the_command():
+        # Without a check of the server, because nothing may delay the end of a stolen token.
         _administer(lambda tx: credential_service.revoke(tx, credential_id))
         write_lines(f"revoked={credential_id}")
 
@@ -207,7 +209,7 @@ def set_retention(queue_id: str, *, days: int | None, forever: bool) -> None:
     if (days is None) is not forever:
         raise click.UsageError("give either --days or --forever")
     with errors_end_the_command():
-        _administer(lambda tx: names.set_retention(tx, queue_id, days))
+        _change(lambda tx: names.set_retention(tx, queue_id, days))
         write_lines(f"queue_id={queue_id} retention_days={'forever' if days is None else days}")
 
 
@@ -219,7 +221,8 @@ def prune(*, dry_run: bool) -> None:
     Only queues with `orbit-admin queue retention` lose tasks. You can interrupt this and repeat it.
     """
     with errors_end_the_command():
-        write_lines(*run(_prune(database(Environment(os.environ)), dry_run=dry_run)))
+        dsn = database(Environment(os.environ))
+        write_lines(*run(_prune(dsn if dry_run else durable(dsn), dry_run=dry_run)))
 
 
 async def _prune(dsn: DSN, *, dry_run: bool) -> list[str]:
@@ -235,6 +238,16 @@ async def _prune(dsn: DSN, *, dry_run: bool) -> list[str]:
         await pool.close()
 
 
+def durable(dsn: DSN) -> DSN:
+    """Return the DSN if its server keeps what it confirms. Raises the errors of `check_server`."""
+    run(check_server_of(dsn))
+    return dsn
+
+
+def _change(work: Callable[[Transaction], Awaitable[T]]) -> T:
+    return run(administer(durable(database(Environment(os.environ))), work))
+
+
 def _administer(work: Callable[[Transaction], Awaitable[T]]) -> T:
     return run(administer(database(Environment(os.environ)), work))
 
@@ -248,5 +261,5 @@ def _print_list(work: Callable[[Transaction], Awaitable[Sequence[Struct]]], *, a
 
 def _print_found(name: str, work: Callable[[Transaction], Awaitable[names.Found]]) -> None:
     with errors_end_the_command():
-        found = _administer(work)
+        found = _change(work)
         write_lines(f"{name}={found.id} created={'true' if found.created else 'false'}")

@@ -31,6 +31,7 @@ ORDINARY = [
         CLEAN.replace(*change).encode()
         for change in [
             ("\n", "\r"),
+            ("[2]", '[2], "priority": 0.0, "retry": {"max_attempts": "1"}'),
             ("\n", "\n\ufeff"),
             ('"17"', "17"),
             ("00Z", "00+00:00"),
@@ -43,6 +44,9 @@ ORDINARY = [
     "\n".join(json.dumps(one, indent=2) for one in TASKS).encode(),
 ]
 WRONG = [
+    (f"```json\n{CLEAN}```".encode(), "line 1, .*Markdown"),
+    (b"operation_key;payload\na;1", "line 1, .*CSV"),
+    (CLEAN.replace("[2]", '2, "priority": 1.5').encode(), "line 2: .*priority"),
     (CLEAN.encode("cp1252"), "line 1, column 48: not UTF-8"),
     (CLEAN.encode("utf-16")[:-1], r"line 2, column \d+: not UTF-8"),
     (CLEAN.replace("[2]", "[2,]").encode(), "line 2, column 37: a comma"),

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from orbit.protocol.json.values import new_id
-from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sandbox.mysql.server import MySQLServer, admin_cursor
 from orbit.server.run.admin import main
 from tests.support.checkout import ROOT
 from tests.support.platform.nodes import Api, Node
@@ -191,3 +191,24 @@ def test_the_retention_of_a_queue_is_set_shown_and_tried(admin: Admin, tmp_path:
     for wrong in ([], ["--days", "0"], ["--days", "1", "--forever"]):
         admin.run("queue", "retention", queue_id, *wrong, code=2)
     assert "there is no queue" in admin.run("queue", "retention", "0" * 32, "--forever", code=1).stderr
+
+
+@pytest.mark.long
+def test_on_a_server_that_can_lose_commits_one_can_only_read_and_revoke(own_mysql: MySQLServer) -> None:
+    dsn = own_mysql.create_database("platform")
+    admin = Admin(dsn)
+    admin.run("migrate")
+    queue_id = json.loads(admin.run("bootstrap", *admin.names, "--output", "-").stdout)["queue_id"]
+    with admin_cursor(dsn) as cursor:
+        cursor.execute("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+    [credential] = admin.objects("credentials", "list")
+    for command in (
+        ("bootstrap", *admin.names, "--output", "-"),
+        ("credentials", "create", *admin.names, "--output", "-"),
+        ("credentials", "rotate", credential["credential_id"], "--output", "-"),
+        ("namespace", "create", "other"),
+        ("queue", "retention", queue_id, "--forever"),
+        ("prune",),
+    ):
+        assert "innodb_flush_log_at_trx_commit" in admin.run(*command, code=1).stderr
+    admin.run("credentials", "revoke", credential["credential_id"].upper())
