@@ -163,7 +163,7 @@ def test_without_space_for_the_new_token_the_old_one_stays(admin: Admin, platfor
     [
         (("credentials", "revoke", "f" * 32), 1, "there is no credential ffff"),
         (("credentials", "rotate", "f" * 32, "--output", "-"), 1, "there is no credential ffff"),
-        (("credentials", "revoke", "é"), 2, "32 lowercase"),
+        (("credentials", "revoke", "é"), 2, "32 hexadecimal"),
         (("credentials", "rotate", "f" * 32, "--output", "-", "--keep-old-for", "soon"), 2, "such as 500ms"),
         (("queue", "create", "a b", "--namespace", "n", "--environment", "e"), 2, "must be"),
     ],
