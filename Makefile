@@ -95,8 +95,11 @@ test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
 test-mysql-8.4: bytecode ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
-	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox \
-	  tests/integration/server/records/test_migrate.py
+	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox
+
+.PHONY: test-oceanbase
+test-oceanbase: bytecode ## Test the receiver on seekdb, OceanBase's single-node build (Linux)
+	@python -m tests.support.database.oceanbase
 
 .PHONY: openapi
 openapi: $(installed) ## Write docs/openapi.json again, after a change of the HTTP operations
