@@ -195,7 +195,7 @@ def test_the_retention_of_a_queue_is_set_shown_and_tried(admin: Admin, tmp_path:
 
 @pytest.mark.long
 def test_on_a_server_that_can_lose_commits_one_can_only_read_and_revoke(own_mysql: MySQLServer) -> None:
-    dsn = own_mysql.create_database("platform")
+    dsn = own_mysql.create_database("platform").admin
     admin = Admin(dsn)
     admin.run("migrate")
     queue_id = json.loads(admin.run("bootstrap", *admin.names, "--output", "-").stdout)["queue_id"]
