@@ -40,6 +40,8 @@ class Abandoned:
         self._look = look
         self._look_at = 0.0
         self._sessions: set[int] = set()
+        self._unnamed = 0
+        """The sessions without a known id. MySQL Router tells every client the id 0."""
         self._refusing = False
 
     @property
@@ -49,7 +51,10 @@ class Abandoned:
 
     def add(self, connection_id: int) -> None:
         """Record that nobody waits for the COMMIT of this session any more."""
-        self._sessions.add(connection_id)
+        if connection_id:
+            self._sessions.add(connection_id)
+        else:
+            self._unnamed += 1
 
     async def admit(self, budget_s: float) -> None:
         """Wait until another transaction may begin.
@@ -58,11 +63,13 @@ class Abandoned:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget_s
-        while len(self._sessions) >= self._most:
+        while len(self._sessions) + self._unnamed >= self._most:
             now = loop.time()
             if now >= self._look_at:
                 self._look_at = now + PAUSE_S
-                self._sessions &= await self._look(deadline - now)
+                found = await self._look(deadline - now)
+                self._sessions &= found
+                self._unnamed = min(self._unnamed, len(found - self._sessions))
                 self._judge()
             if not self._refusing:
                 return
@@ -71,7 +78,7 @@ class Abandoned:
             await asyncio.sleep(PAUSE_S)
 
     def _judge(self) -> None:
-        before, self._refusing = self._refusing, len(self._sessions) >= self._most
+        before, self._refusing = self._refusing, len(self._sessions) + self._unnamed >= self._most
         if self._refusing and not before:
             _log.warning("the database does not confirm commits; nothing more is written until it does")
         elif before and not self._refusing:

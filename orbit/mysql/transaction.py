@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -25,7 +25,8 @@ from orbit.mysql.statement import Parameter, Source, Statement, statement_of
 if TYPE_CHECKING:
     from orbit.mysql.times import LaneTimes
 
-_LOCK_WAIT_TIMEOUT: Final = 1205
+_JOINED_BYTES: Final = 1024 * 1024
+"""Longer statements are not joined, because max_allowed_packet limits the whole text."""
 
 CANCELLED: Final = "a statement was cancelled"
 
@@ -137,24 +138,25 @@ class Transaction:
     async def fetch_last(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
     ) -> list[tuple[Any, ...]]:
-        """Run the last query of a `read`, and roll back in the same round trip. Raises the exceptions of `execute`."""
-        await self._set_back()
-        sql = self._sql(statement, parameters)
-        (answer,) = await self._answers([sql], then=() if self._autocommit else (b"ROLLBACK",))
+        """Run the last query of a `read`, and roll back. Raises the exceptions of `execute`."""
+        rows = await self.fetch(statement, parameters)
+        if not self._autocommit:
+            self._began = False
+            await self._exchange(b"ROLLBACK")
         self.rolled_back = self._ended = True
-        return answer.rows
+        return rows
 
     async def together(self, *asked: Asked, duplicate_ok: bool = False) -> list[Answer]:
-        """Run several statements in order, in one round trip. They are all sent before the first answer arrives.
+        """Run several statements in order: as one text in one round trip where possible, else one after the other.
 
-        Use this for statements that do not need each other's answers. If one fails, the next ones still run, and
-        everything is rolled back. Raises the first failure, like `execute`, without waiting long for the others; the
-        connection is then closed. `duplicate_ok` only applies to the first statement. The time limit is that of one
+        Use this for statements that do not need each other's answers. If one fails, the next ones do not run. Raises
+        the exceptions of `execute`. `duplicate_ok` only applies to the first statement. The time limit is that of one
         statement. A cancellation closes the connection.
         """
         self._refuse_if_over()
         await self._set_back()
-        return await self._answers([self._sql(*one) for one in asked], duplicate_ok=duplicate_ok)
+        results = await self._exchange(*(self._sql(*one) for one in asked), duplicate_ok=duplicate_ok)
+        return [Answer(list(result.rows or ()), result.affected_rows) for result in results]
 
     async def application(self) -> Application:
         """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""
@@ -204,52 +206,6 @@ class Transaction:
             await self._exchange(SET_BACK.encode())
             self._as_application = False
 
-    async def _answers(
-        self, texts: Sequence[bytes], then: Sequence[bytes] = (), *, duplicate_ok: bool = False
-    ) -> list[Answer]:
-        """Send all texts at once, and return the answers to the first ones. Those in `then` may end the transaction."""
-        self._refuse_if_over()
-        self.statements += len(texts)
-        answers: list[Answer] = []
-        failed: BaseException | None = None
-        last = len(texts) + len(then) - 1
-        self._sending = True
-        try:
-            async with asyncio.timeout(self._times.statement_s) as limit:
-                self._connection.write([*texts, *then])
-                for number in range(last + 1):
-                    try:
-                        result = await self._connection.answer()
-                    except Exception as error:
-                        errno = errno_of(error)
-                        # After a lock wait timeout, the next statement would probably wait for the same session.
-                        if not keeps_connection(errno) or (errno == _LOCK_WAIT_TIMEOUT and number < last):
-                            raise
-                        if failed is None:
-                            failed = error
-                            # The other answers only matter for using the connection again.
-                            self._hurry(limit)
-                    else:
-                        if failed is None and number < len(texts):
-                            self._check(result)
-                            answers.append(Answer(list(result.rows or ()), result.affected_rows))
-        except DatabaseError:
-            raise
-        except BaseException as error:  # noqa: BLE001 - converted and raised below, outside, so that it is not the context
-            # The first failure counts, but a cancellation must never be lost.
-            failed = error if failed is None or not isinstance(error, Exception) else failed
-            self._connection.drop()
-        finally:
-            self._sending = False
-        if failed is not None:
-            raise self._doomed_by(failed, duplicate_ok=duplicate_ok and not answers)
-        return answers
-
-    def _hurry(self, limit: asyncio.Timeout) -> None:
-        """Only leave the time for cleaning up."""
-        until = asyncio.get_running_loop().time() + self._times.cleanup_s
-        limit.reschedule(min(until, limit.when() or until))
-
     async def fetch_one(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
     ) -> tuple[Any, ...] | None:
@@ -296,24 +252,36 @@ class Transaction:
     async def _send(self, statement: Source, parameters: Mapping[str, Parameter], *, duplicate_ok: bool) -> Result:
         self._refuse_if_over()
         await self._set_back()
-        return await self._exchange(self._sql(statement, parameters), duplicate_ok=duplicate_ok)
+        return (await self._exchange(self._sql(statement, parameters), duplicate_ok=duplicate_ok))[0]
 
-    async def _exchange(self, sql: bytes, *, duplicate_ok: bool = False) -> Result:
+    async def _exchange(self, *texts: bytes, duplicate_ok: bool = False) -> list[Result]:
         self._refuse_if_over()
-        self.statements += 1
+        self.statements += len(texts)
+        connection = self._connection
+        results: list[Result] = []
         error: BaseException | None = None
         self._sending = True
         try:
             async with asyncio.timeout(self._times.statement_s):
-                result = await self._connection.send(sql)
+                if self._as_application:
+                    await connection.forbid_several()  # a user's text must not be able to hide a COMMIT
+                joined = len(texts) > 1 and sum(map(len, texts)) <= _JOINED_BYTES and await connection.allow_several()
+                for number, sql in enumerate(texts, 1):
+                    if joined and results:
+                        result = await connection.next_answer()
+                    else:
+                        result = await connection.send(b";".join(texts) if joined else sql)
+                    self._check(result, more=joined and number < len(texts))
+                    results.append(result)
+        except DatabaseError:
+            raise
         except BaseException as caught:  # noqa: BLE001 - converted and raised below, outside, so that it is not the context
             error = caught
         finally:
             self._sending = False
         if error is not None:
-            raise self._doomed_by(error, duplicate_ok=duplicate_ok)
-        self._check(result)
-        return result
+            raise self._doomed_by(error, duplicate_ok=duplicate_ok and not results)
+        return results
 
     def _refuse_if_over(self) -> None:
         if self._ended:
@@ -347,8 +315,8 @@ class Transaction:
         # Raise a cancellation, KeyboardInterrupt and similar exceptions unchanged.
         return failure if isinstance(error, Exception) else error
 
-    def _check(self, result: Result) -> None:
-        if result.has_next:
+    def _check(self, result: Result, *, more: bool = False) -> None:
+        if bool(result.has_next) != more:
             self._connection.drop()
             raise self._doom(StatementFailed(None, Kind.DEFECT, "the statement had several results"))
         self.changed = self.changed or (result.rows is None and result.affected_rows > 0)

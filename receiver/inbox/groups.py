@@ -1,4 +1,4 @@
-"""Store several waiting events in one transaction: two round trips with the COMMIT for up to 64 events.
+"""Store several waiting events in one transaction: three round trips with the COMMIT for up to 64 events.
 
 Otherwise, this works like `Store`. A single event is stored in the same way as there. If a group fails, because it has
 a known event, an event that is not newer than its view, or values that the database refuses, each of its events is
@@ -17,8 +17,8 @@ from orbit.mysql.group_commit import GroupCommit
 from receiver.inbox.outcome import Applied
 from receiver.inbox.pacing import PacedCommit
 from receiver.inbox.policy import NOBODYS_FAULT
-from receiver.inbox.statements import ADVANCE_MANY, INSERT_MANY, SELECT_MANY
-from receiver.inbox.store import Store, compare
+from receiver.inbox.statements import SELECT_MANY
+from receiver.inbox.store import Store, advance_many, compare
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -99,14 +99,7 @@ class GroupedStore(Store):
         recorded = await self._recorded_of(transaction, records) if self._looks > 0 else {}
         new = [record for record in records if record.event_id not in recorded]
         if new:
-            # Always use the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
-            by_event = sorted(new, key=lambda record: record.event_id)
-            by_task = sorted(new, key=lambda record: record.task_id)
-            await transaction.together(
-                (INSERT_MANY.of([record.inbox for record in by_event]), {}),
-                (ADVANCE_MANY.of([record.view for record in by_task]), {}),
-                duplicate_ok=True,
-            )
+            by_task = await advance_many(transaction, new)
             if calls is not None:
                 for record in by_task:
                     await calls.call(transaction, record.event)

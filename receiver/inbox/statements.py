@@ -90,9 +90,15 @@ SELECT_RECORDED: Final = compile_statement(
 SELECT_ANY_RECORDED: Final = compile_statement(
     select(receiver_inbox.c.event_id)
     .where(same(receiver_inbox, "consumer_name", "queue_id"))
-    .limit(literal_column("1"))
+    .order_by(receiver_inbox.c.event_id)
+    .limit(bindparam("most"))
 )
-"""Find one recorded event. It is always the same one, unless somebody deletes it."""
+"""Find a few recorded events. They are always the same ones, unless somebody deletes them."""
+
+LOCK_IF_FREE: Final = compile_statement(
+    select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(skip_locked=True)
+)
+"""Lock a recorded event. Returns no row if another session has it."""
 
 
 def _move_time(by: str) -> Statement:

@@ -8,10 +8,12 @@ inserts it now.
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage, StatementFailed
+from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from receiver.inbox.calls import Calls
@@ -20,8 +22,11 @@ from receiver.inbox.policy import CALL_S
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.schema import SHAPES
 from receiver.inbox.statements import (
+    ADVANCE_MANY,
     ADVANCE_VIEW,
     INSERT_INBOX,
+    INSERT_MANY,
+    LOCK_IF_FREE,
     MARK_STALE,
     MOVE_TIME,
     MOVE_TIME_BACK,
@@ -39,11 +44,13 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from orbit.protocol.events.event import Event
     from receiver.inbox.calls import OnResult
 
 ROUNDS: Final = 3
 """How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
+
+PROOF_ROWS: Final = 8
+"""`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
 
 DUPLICATE: Final = 1062
 
@@ -63,6 +70,10 @@ class _NotNewer(Exception):
     """The event is not newer than the view. Raised in the transaction, so that the lane rolls it back."""
 
 
+class _NoFreeRow(Exception):
+    """There is no row with which to prove a COMMIT."""
+
+
 class Store:
     """The inbox and the views of one consumer of one queue. With a lane it allows one call at a time, with a pool many.
 
@@ -79,6 +90,8 @@ class Store:
         self._measured: Callable[[Calls], None] = lambda _: None
         self._known_before = False
         """Whether the last event was already recorded."""
+        self._proving: dict[str, str] | None = None
+        """The row of a `prove_commit` that has not succeeded yet."""
         self.unconfirmed = 0
 
     @property
@@ -165,26 +178,32 @@ class Store:
         return NotCommitted(failure.errno, Kind.CONFIGURATION, Stage.WORKING, reason)
 
     async def rehearse(self, *, budget_s: float = CALL_S) -> None:
-        """Run every statement of the transaction with values that no event can have, and roll it back.
+        """Store made-up events as real ones are (new, stale, in a group), and roll back. No handler is called.
 
         Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
         Safe to cancel.
         """
-        event_id = _REHEARSAL + new_id()[len(_REHEARSAL) :]
-        identity = {**self._scope, "event_id": event_id}
+        task_id = _made_up_id()
+        new, stale, *group = (
+            record_of(_made_up(self._scope["queue_id"], *task), **self._scope)
+            for task in ((task_id, 2), (task_id, 1), (_made_up_id(), 1), (_made_up_id(), 1))
+        )
 
         async def work(transaction: Transaction) -> None:
-            await transaction.execute(INSERT_INBOX, {**identity, "event": "", "event_sha256": ""})
-            row = {"task_id": event_id, "last_event_id": event_id, "state": ""}
-            await transaction.execute(ADVANCE_VIEW, {**self._scope, **row, "task_version": 1, "result": None})
-            await transaction.fetch_one(SELECT_VERSION, {**self._scope, "task_id": event_id})
-            await transaction.execute(MARK_STALE, identity)
-            await transaction.fetch_one(SELECT_RECORDED, identity)
+            await _advance(transaction, new, new.event)
+            await _compare(transaction, stale, stale.event)
+            await transaction.fetch(SELECT_MANY, {**self._scope, "event_ids": [one.event_id for one in group]})
+            await advance_many(transaction, group)
+            await transaction.fetch_last(SELECT_RECORDED, new.identity)
 
-        await self._lane.read(work, budget_s=budget_s)
+        try:
+            await self._lane.read(work, budget_s=budget_s)
+        except (_Recorded, DuplicateKey, _NotNewer) as error:
+            errno = NOT_NEWER if isinstance(error, _NotNewer) else DUPLICATE
+            raise NotCommitted(errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
 
     async def prove_commit(self, *, budget_s: float = CALL_S) -> bool:
-        """Change a stored event and change it back, and commit this. Return false if no event is stored yet.
+        """Change a stored event and change it back, and commit this. Return false if no stored event is free.
 
         A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even if no COMMIT
         gets an answer. This one waits for both, as for an event, and leaves the tables as they were.
@@ -192,18 +211,27 @@ class Store:
         Raises NotCommitted, CommitUnconfirmed. Safe to cancel.
         """
 
-        deadline = asyncio.get_running_loop().time() + budget_s
-        row = await self._lane.read(lambda tx: tx.fetch_one(SELECT_ANY_RECORDED, self._scope), budget_s=budget_s)
-        if row is None:
-            return False
-        identity = {**self._scope, "event_id": row[0]}
-
         async def work(transaction: Transaction) -> None:
-            await transaction.execute(MOVE_TIME, identity)
-            await transaction.execute(MOVE_TIME_BACK, identity)
+            # After a failure, wait for the session that was left behind, instead of leaving one more.
+            self._proving = self._proving or await self._row_for_proof(transaction)
+            await transaction.execute(MOVE_TIME, self._proving)
+            await transaction.execute(MOVE_TIME_BACK, self._proving)
 
-        await self._lane.run(work, budget_s=self._left(deadline))
+        try:
+            await self._lane.run(work, budget_s=budget_s)
+        except _NoFreeRow:
+            return False
+        self._proving = None
         return True
+
+    async def _row_for_proof(self, transaction: Transaction) -> dict[str, str]:
+        """Avoid the row of another receiver whose COMMIT hangs. If that happens to many, wait for one of them."""
+        rows = await transaction.fetch(SELECT_ANY_RECORDED, {**self._scope, "most": PROOF_ROWS})
+        for number, (event_id,) in enumerate(rows, 1):
+            identity = {**self._scope, "event_id": event_id}
+            if number == PROOF_ROWS or await transaction.fetch(LOCK_IF_FREE, identity):
+                return identity
+        raise _NoFreeRow
 
     async def other_names(self, *, budget_s: float = CALL_S) -> list[str]:
         """Return the names of other receivers of this queue, if no event is stored under this store's own name.
@@ -280,6 +308,29 @@ def compare(record: Record, sha256: str, applied: int) -> Applied | EventConflic
     return Applied(applied=bool(applied), duplicate=True)
 
 
+def _made_up_id() -> str:
+    return _REHEARSAL + new_id()[len(_REHEARSAL) :]
+
+
+def _made_up(queue_id: str, task_id: str, version: int) -> Event:
+    event_id = _made_up_id()
+    return Event(
+        event_id=event_id, event_type="task.cancelled", queue_id=queue_id, task_id=task_id, task_version=version,
+        state="", occurred_at=datetime.now(UTC), result=None, error_code=None, attempt_id=None, decision=None,
+        effect_uncertain=False, text="{}", sha256=event_id,
+    )  # fmt: skip
+
+
+async def advance_many(transaction: Transaction, records: Sequence[Record]) -> list[Record]:
+    """Store new events that are newer than their views. Return them by task. Raises DuplicateKey, StatementFailed."""
+    # Always use the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
+    by_event = sorted(records, key=lambda record: record.event_id)
+    by_task = sorted(records, key=lambda record: record.task_id)
+    await transaction.execute(INSERT_MANY.of([record.inbox for record in by_event]), duplicate_ok=True)
+    await transaction.execute(ADVANCE_MANY.of([record.view for record in by_task]))
+    return by_task
+
+
 async def _claim(transaction: Transaction, record: Record) -> None:
     try:
         await transaction.execute(INSERT_INBOX, record.inbox, duplicate_ok=True)
@@ -289,12 +340,10 @@ async def _claim(transaction: Transaction, record: Record) -> None:
 
 
 async def _advance(transaction: Transaction, record: Record, _: Event) -> Applied:
-    """Store an event that is newer than its task's view, as almost all are. This needs two round trips with COMMIT."""
+    """Store an event that is newer than its task's view, as almost all are."""
+    await _claim(transaction, record)
     try:
-        # If the event is already in the inbox, the second statement also runs. Both are rolled back then.
-        await transaction.together((INSERT_INBOX, record.inbox), (ADVANCE_VIEW, record.view), duplicate_ok=True)
-    except DuplicateKey:
-        raise _Recorded from None  # as in _claim
+        await transaction.execute(ADVANCE_VIEW, record.view)
     except StatementFailed as error:
         if error.errno != NOT_NEWER:
             raise

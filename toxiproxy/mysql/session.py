@@ -57,7 +57,7 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """The end of the answer to a command. `errno` is None if it is not an error."""
+    """The end of the answer to a command, or to one of its statements. `errno` is None if it is not an error."""
 
     command: Command
     errno: int | None
@@ -235,7 +235,10 @@ class MySQLSession:
             return None
         self._apply(pending, result)
         if not result.last:
-            return None
+            if self._open is None or len(pending.effects) == 1 or set(pending.effects) != {sql.Effect.OTHER}:
+                return None
+            self._open.statements += 1
+            return Reply(pending.command, None, self.in_transaction, self._open.statements, unrecognised=False)
         self._pending.popleft()
         return Reply(
             pending.command,

@@ -2,20 +2,20 @@
 
 It needs some features that are not public: the status flags of the last packet (aiomysql ignores those at the end of a
 result set), whether the connection was closed before a statement is sent, the socket, and closing a connection without
-sending buffered data. It disables some others: several statements in one text, SHOW WARNINGS after statements with a
-warning, and continuing without TLS if the server does not offer it.
+sending buffered data. It disables some others: several statements in one text (until `allow_several`), SHOW WARNINGS
+after statements with a warning, and continuing without TLS if the server does not offer it.
+
+Nothing is sent before the previous request is answered. MySQL would accept that, but MySQL Router and ProxySQL do not.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-import struct
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
-from pymysql.constants import CLIENT, CR, SERVER_STATUS
+from pymysql.constants import CLIENT, COMMAND, CR, SERVER_STATUS
 from pymysql.err import Error, InternalError, OperationalError
 from pymysql.protocol import MysqlPacket
 
@@ -30,9 +30,9 @@ with user_named():
 
 _QUIT: Final = b"\x01\x00\x00\x00\x01"
 """COM_QUIT: length 1, sequence 0, command 1. The server answers by closing."""
-_COMMAND: Final = struct.Struct("<iB")
-"""The head of a command's packet: three bytes of length, sequence number 0, the command. One packet has 16 MiB."""
-_QUERY: Final = 3
+_SEVERAL_ON: Final = b"\x00\x00"
+_SEVERAL_OFF: Final = b"\x01\x00"
+"""The arguments of COM_SET_OPTION."""
 _HEAD_BYTES: Final = 4
 """The head of each packet: three bytes of length, and its number."""
 _LONGEST_BYTES: Final = 0xFFFFFF
@@ -105,6 +105,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     _reader: Any
     application: Application | None = None
     """Known once the connection has been prepared for a user's statements."""
+    _several: bool | None = None
+    """Whether a text can have several statements. None until that is first wanted or forbidden."""
 
     def __init__(self, *, password: str = "", **options: Any) -> None:
         # The driver encodes the password as latin-1 in every kind of login. This makes it send the bytes of UTF-8.
@@ -136,20 +138,41 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         await self.query(sql)
         return cast("Result", self._result)
 
-    def write(self, statements: Sequence[bytes]) -> None:
-        """Send several statements at once; the server runs them in order. Read one `answer` for each."""
-        self._ensure_alive()
-        self._write_bytes(b"".join(_COMMAND.pack(len(sql) + 1, _QUERY) + sql for sql in statements))
-
-    async def answer(self) -> Result:
-        """Read the whole answer to the next statement of `write`. A cancellation closes the connection."""
-        self._next_seq_id = 1
-        await self._read_query_result()
+    async def next_answer(self) -> Result:
+        """Read the answer to the next statement of the same text. A cancellation closes the connection."""
+        await self.next_result()
         return cast("Result", self._result)
+
+    async def allow_several(self) -> bool:
+        """Allow several statements in one text if possible, and return whether it is. A cancellation closes."""
+        if self._several is None:
+            self._several = False
+            try:
+                await self._set_option(_SEVERAL_ON)
+                self._several = True
+                # MySQL Router with connection sharing accepts the option, and refuses such texts.
+                if (await self.send(b"DO 0;DO 0")).has_next:
+                    await self.next_answer()
+                    return True
+            except Error:
+                if self.lost:
+                    raise
+            await self.forbid_several()
+        return self._several
+
+    async def forbid_several(self) -> None:
+        """Make the server refuse a second statement in a text, for good. A cancellation closes the connection."""
+        if self._several:
+            await self._set_option(_SEVERAL_OFF)
+        self._several = False
+
+    async def _set_option(self, option: bytes) -> None:
+        await self._execute_command(COMMAND.COM_SET_OPTION, option)
+        await self.read_data()
 
     @property
     def connection_id(self) -> int:
-        """Return the server's thread id, which KILL and the process list use."""
+        """Return the server's thread id, which KILL and the process list use. It is 0 behind MySQL Router."""
         return int(self.thread_id())
 
     @property

@@ -1,4 +1,4 @@
-"""Several statements in one round trip, of which one fails while a later one waits for another session."""
+"""Several statements in one round trip, of which one fails before one that would wait for another session."""
 
 from __future__ import annotations
 
@@ -6,12 +6,24 @@ import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
 
+import pymysql
 import pytest
 
 from orbit.mysql.errors import DatabaseError, DuplicateKey, NotCommitted
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
-from tests.support.database.lanes import BUMP, INSERT, PATIENCE_S, Gate, LaneBench, inserting, settled, until
+from tests.support.database.lanes import (
+    BUMP,
+    INSERT,
+    PATIENCE_S,
+    Gate,
+    LaneBench,
+    inserting,
+    proxied_lane,
+    settled,
+    until,
+)
+from toxiproxy import CutAfterStatement
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -65,11 +77,11 @@ async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(be
     assert bench.ids() == ["known", "locked", "new"]
 
 
-async def test_a_cancellation_after_a_failure_is_not_lost(bench: LaneBench) -> None:
+async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) -> None:
     lane = bench.lane(LaneTimes(statement_s=LONG_S, cleanup_s=LONG_S))
 
     async def work(transaction: Transaction) -> None:
-        await transaction.together((INSERT, {"id": "known"}), (WAIT, {}), duplicate_ok=True)
+        await transaction.together((INSERT, {"id": "new"}), (WAIT, {}), duplicate_ok=True)
 
     async with another_session(bench):
         task = asyncio.create_task(lane.run(work, budget_s=LONG_S))
@@ -78,3 +90,34 @@ async def test_a_cancellation_after_a_failure_is_not_lost(bench: LaneBench) -> N
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await settled(task)
+
+
+@pytest.mark.parametrize(("size", "round_trips"), [(10, 1), (600_000, 2)])
+async def test_statements_are_one_request_unless_they_are_long(bench: LaneBench, size: int, round_trips: int) -> None:
+    length = (Statement("SELECT LENGTH(%s) FROM t", ("text",)), {"text": "';" * (size // 2)})
+    async with proxied_lane(bench) as (proxy, lane):
+        await lane.run(inserting("a"), budget_s=PATIENCE_S)
+        answers = await lane.run(lambda tx: tx.together(length, length), budget_s=PATIENCE_S)
+        assert [answer.rows for answer in answers] == [[(size,)]] * 2
+        trace = proxy.transactions(1)[-1]
+        assert (trace.statements, trace.round_trips, trace.ended) == (2, round_trips + 1, "COMMIT")
+
+
+async def test_a_cut_between_two_answers_commits_nothing(bench: LaneBench) -> None:
+    async with proxied_lane(bench) as (proxy, lane):
+        proxy.arm(CutAfterStatement(1))
+        with pytest.raises(NotCommitted):
+            await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), (BUMP, {"id": "a"})), budget_s=PATIENCE_S)
+        proxy.require_fired()
+    assert bench.ids() == []
+
+
+async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined_ones(bench: LaneBench) -> None:
+    async def work(transaction: Transaction) -> None:
+        for row in "ab":
+            await transaction.together((INSERT, {"id": row}), (BUMP, {"id": row}))
+            with pytest.raises(pymysql.ProgrammingError, match="1064"):
+                await transaction.run_as_application(b"DO 0; COMMIT")
+
+    await bench.lane().read(work, budget_s=PATIENCE_S)
+    assert bench.ids() == []

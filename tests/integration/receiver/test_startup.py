@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.mysql.errors import NotCommitted
+from receiver.inbox.groups import GroupedStore
 from receiver.startup import DatabaseRefused, check_again, check_at_start
 from tests.support.database.servers import receiver_accounts
 from tests.support.logs import own_logs
 from tests.support.receiver.bench import Bench, bench
+from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
@@ -127,3 +130,20 @@ async def test_a_rehearsal_meets_whatever_an_event_would_meet(receiver: Bench, c
     with pytest.raises(NotCommitted) as raised:
         await receiver.store().rehearse()
     assert raised.value.errno == errno
+
+
+async def test_a_rehearsal_sends_each_statement_of_an_event_alone_and_in_a_group(receiver: Bench) -> None:
+    def shapes() -> set[str]:
+        digests = "SELECT DIGEST_TEXT FROM performance_schema.events_statements_summary_by_digest"
+        rows = receiver.sql(f"{digests} WHERE SCHEMA_NAME = DATABASE()")
+        return {row["DIGEST_TEXT"] for row in rows if "`receiver_" in row["DIGEST_TEXT"]}
+
+    receiver.sql("TRUNCATE performance_schema.events_statements_summary_by_digest")
+    await receiver.store().rehearse()
+    rehearsed = shapes()
+    receiver.kind = GroupedStore
+    store = receiver.store()
+    await asyncio.gather(*(store.apply(an_event(number, task_id=an_id(number, kind="f"))) for number in (1, 2)))
+    for number, version in ((3, 2), (4, 1), (4, 1)):
+        await store.apply(an_event(number, version=version))
+    assert shapes() == rehearsed != set()

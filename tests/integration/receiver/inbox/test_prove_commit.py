@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from receiver.startup import database_checks
 from tests.support.receiver.bench import Bench, bench
 from tests.support.wire.events import an_event
 from toxiproxy import HoldCommit, MySQLProxy
@@ -58,6 +59,22 @@ async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(
         await held.wait_finished(10)
         assert await store.prove_commit()
     assert receiver.inbox() == before
+
+
+@pytest.mark.parametrize("events", [1, 2, 20])
+async def test_others_start_while_the_commit_of_one_start_hangs(receiver: Bench, events: int) -> None:
+    store, release = receiver.store(), asyncio.Event()
+    for number in range(events):
+        await store.apply(an_event(number, version=number + 1))
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        held = proxy.arm(HoldCommit(release))
+        first = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
+        hanging = asyncio.create_task(first.prove_commit())
+        await held.wait(10)
+        passed = {name: await check() for name, check in database_checks(receiver.lane(), store).items()}
+        assert passed["COMMIT"] is (events > 1)
+        release.set()
+        await asyncio.gather(hanging, return_exceptions=True)
 
 
 def _log_position(receiver: Bench) -> tuple[str, int]:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store
 
 
-async def test_a_newer_event_takes_three_commands_a_stale_one_seven_a_duplicate_five_and_then_two(
+async def test_a_newer_event_takes_three_commands_a_stale_one_seven_a_duplicate_four_and_then_two(
     receiver: Bench,
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
@@ -26,8 +26,8 @@ async def test_a_newer_event_takes_three_commands_a_stale_one_seven_a_duplicate_
         assert await _trips(proxy, store, an_event(9, version=6)) == (3, Applied(applied=True, duplicate=False))
         # INSERT, the view refuses, ROLLBACK; INSERT, SELECT, UPDATE, COMMIT.
         assert await _trips(proxy, store, an_event(3, version=4)) == (7, Applied(applied=False, duplicate=False))
-        # INSERT and the view, both refused, ROLLBACK, SELECT, ROLLBACK. After a known event, the SELECT comes first.
-        assert await _trips(proxy, store, an_event(3, version=4)) == (5, Applied(applied=False, duplicate=True))
+        # INSERT, refused, ROLLBACK, SELECT, ROLLBACK. After a known event, the SELECT comes first.
+        assert await _trips(proxy, store, an_event(3, version=4)) == (4, Applied(applied=False, duplicate=True))
         assert await _trips(proxy, store, an_event(2, version=5)) == (2, Applied(applied=True, duplicate=True))
         assert await _trips(proxy, store, an_event(5, version=7)) == (5, Applied(applied=True, duplicate=False))
         assert await _trips(proxy, store, an_event(6, version=8)) == (3, Applied(applied=True, duplicate=False))

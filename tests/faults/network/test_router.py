@@ -1,0 +1,141 @@
+"""The platform and the receiver behind a real MySQL Router."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.mysql.pool import LanePool
+from orbit.mysql.statement import Statement
+from orbit.mysql.times import LaneTimes
+from orbit.sandbox import PLATFORM_PRIVILEGES
+from orbit.sdk import OrbitClient, WorkerRunner
+from orbit.server.records.migrate import migrate
+from receiver.inbox.outcome import Applied
+from tests.support.database.lanes import PATIENCE_S, LaneBench, closing, inserting, lane_bench
+from tests.support.database.router import MODES, router
+from tests.support.database.stalls import waiting_for_a_replica
+from tests.support.platform.nodes import Api, fresh_credentials, running_node
+from tests.support.receiver import business
+from tests.support.receiver.bench import Bench, every_path  # noqa: F401 - a fixture
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import ReceiverProcess, receiver_variables, subscribe, until_deliveries
+from tests.support.wire.events import an_event
+from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from orbit.mysql.dsn import DSN
+    from orbit.sandbox import MySQLServer
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+every_mode = pytest.mark.parametrize("mode", MODES)
+
+TASKS = 100
+
+
+@pytest.fixture
+def platform(mysql: MySQLServer) -> Iterator[DSN]:
+    """An empty database that no node reaches without the Router."""
+    database = mysql.create_database("platform")
+    yield mysql.create_account(database, PLATFORM_PRIVILEGES)
+    mysql.drop_database(database)
+
+
+async def run_tasks(api: Api, variables: dict[str, str]) -> None:
+    runner = WorkerRunner(concurrency=8)
+
+    @runner.handler("text.normalize", version="v1", payload_version="v1")
+    async def echo(payload: dict[str, Any]) -> dict[str, Any]:
+        return payload
+
+    async with OrbitClient.from_environment(variables) as client, asyncio.timeout(60), asyncio.TaskGroup() as group:
+        group.create_task(runner.run(client))
+        await api.submit_many(*((f"key-{number}", api.task(payload={"text": "a';\\"})) for number in range(TASKS)))
+        await runner.until(lambda counts: counts.confirmed >= TASKS)
+        await runner.stop(5)
+
+
+@every_mode
+async def test_the_demo_passes_and_every_task_reaches_the_users_table(
+    receiver: Bench, platform: DSN, mode: str, tmp_path: Path
+) -> None:
+    receiver.sql(business.TABLE)
+    async with router(platform.hosts[0], mode, tmp_path) as routed:
+        await asyncio.to_thread(migrate, routed(platform))
+        credentials = await fresh_credentials(routed(platform))
+        async with running_node(routed(platform)) as node, Api(node.base_url, credentials) as api:
+            dsn = routed(receiver.dsns.run)
+            variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn)
+            (demo,) = await ran("demo", variables=variables)
+            assert "inbox_duplicate=true applied_events=1" in demo.out, demo
+
+            subscription = await subscribe(api, event_types=["task.succeeded"])
+            variables |= {"ORBIT_SUBSCRIPTION_ID": subscription, "RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+            async with ReceiverProcess("consume", variables=variables) as process:
+                await run_tasks(api, variables)
+                rows = await until_deliveries(
+                    platform, subscription, lambda rows: {row["state"] for row in rows} == {"ACKED"}
+                )
+                process.send(signal.SIGTERM)
+                assert await process.ended() == (0, "")
+            checks = await ran("doctor", "verify", variables=variables)
+    assert [check.code for check in checks] == [0, 0], checks
+    assert [row["attempts"] for row in rows] == [1] * TASKS
+    assert receiver.sql("SELECT state, results FROM orders") == [{"state": "SUCCEEDED", "results": 1}] * TASKS
+
+
+@every_mode
+@pytest.mark.usefixtures("every_path")
+@pytest.mark.parametrize("committed", [True, False], ids=["answer lost", "request lost"])
+async def test_a_commit_that_is_lost_behind_the_router_is_settled(
+    receiver: Bench, mode: str, committed: bool, tmp_path: Path
+) -> None:
+    async with (
+        MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy,
+        router(("127.0.0.1", proxy.port), mode, tmp_path) as routed,
+    ):
+        store = receiver.store(dsn=routed(receiver.dsns.run))
+        proxy.arm(DropCommitOk() if committed else CutBeforeCommit())
+        with pytest.raises(CommitUnconfirmed):
+            await store.apply(an_event(1))
+        proxy.require_fired()
+        assert await store.apply(an_event(1)) == Applied(applied=True, duplicate=committed)
+    assert (len(receiver.inbox()), receiver.view()["applied_events"]) == (1, 1)
+
+
+async def test_lanes_that_share_a_session_keep_their_own_settings(bench: LaneBench, tmp_path: Path) -> None:
+    session = Statement("SELECT CONNECTION_ID(), @@autocommit, @@transaction_read_only, @@transaction_isolation")
+    async with (
+        router(bench.dsn.hosts[0], "sharing", tmp_path) as routed,
+        closing(LanePool(routed(bench.dsn), 1, name="test")) as pool,
+    ):
+        lane = bench.lane(dsn=routed(bench.dsn))
+        seen = [(await one.read(lambda tx: tx.fetch(session), budget_s=PATIENCE_S))[0] for one in (lane, pool) * 20]
+    assert [row[1:] for row in seen] == [(0, 0, "READ-COMMITTED"), (1, 1, "READ-COMMITTED")] * 20
+    assert {row[0] for row in seen[::2]} & {row[0] for row in seen[1::2]}, "nothing was shared"
+
+
+async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
+    own_mysql: MySQLServer, tmp_path: Path
+) -> None:
+    async with (
+        lane_bench(own_mysql) as bench,
+        router(bench.dsn.hosts[0], "plain", tmp_path) as routed,
+        closing(LanePool(routed(bench.dsn), 2, LaneTimes(commit_s=2), name="test")) as pool,
+    ):
+        with waiting_for_a_replica(own_mysql):
+            for row in "ab":
+                with pytest.raises(CommitUnconfirmed):
+                    await pool.run(inserting(row), budget_s=PATIENCE_S)
+            with pytest.raises(NotCommitted):
+                await pool.run(inserting("c"), budget_s=2)
+            assert pool.stalled
+        await pool.run(inserting("d"), budget_s=PATIENCE_S)
+        assert bench.ids() == ["a", "b", "d"]
