@@ -41,7 +41,7 @@ class Abandoned:
         self._look_at = 0.0
         self._sessions: set[int] = set()
         self._unnamed = 0
-        """The sessions without a known id. MySQL Router tells every client the id 0."""
+        """The sessions whose id a proxy hides; see `Connection.connection_id`."""
         self._refusing = False
 
     @property
@@ -51,7 +51,7 @@ class Abandoned:
 
     def add(self, connection_id: int) -> None:
         """Record that nobody waits for the COMMIT of this session any more."""
-        if connection_id:
+        if connection_id > 0:
             self._sessions.add(connection_id)
         else:
             self._unnamed += 1

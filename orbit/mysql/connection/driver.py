@@ -11,6 +11,7 @@ Nothing is sent before the previous request is answered. MySQL would accept that
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
@@ -45,6 +46,7 @@ _DOUBLES_QUOTES: Final = SERVER_STATUS.SERVER_STATUS_NO_BACKSLASH_ESCAPES
 _KEEPALIVE_IDLE_S: Final = 5
 _KEEPALIVE_INTERVAL_S: Final = 2
 _KEEPALIVE_PROBES: Final = 3
+_OWN_IDS: Final = itertools.count(-1, -1)
 
 
 class Refused(Exception):
@@ -115,6 +117,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         super().__init__(client_flag=CLIENT.FOUND_ROWS, **options)
         # Allow only one statement in a text, so that a text cannot contain a second statement such as COMMIT.
         self.client_flag &= ~CLIENT.MULTI_STATEMENTS
+        self._own_id = next(_OWN_IDS)
 
     async def open(self) -> None:
         """Connect and log in, without a time limit. Safe to cancel. Call `drop` after any failure.
@@ -172,8 +175,11 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
 
     @property
     def connection_id(self) -> int:
-        """Return the server's thread id, which KILL and the process list use. It is 0 behind MySQL Router."""
-        return int(self.thread_id())
+        """Return the server's thread id, which KILL and the process list use.
+
+        MySQL Router tells every client 0. A negative number then tells the connections of this process apart.
+        """
+        return int(self.thread_id()) or self._own_id
 
     @property
     def in_transaction(self) -> bool:

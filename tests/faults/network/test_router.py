@@ -131,9 +131,12 @@ async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
         closing(LanePool(routed(bench.dsn), 2, LaneTimes(commit_s=2), name="test")) as pool,
     ):
         with waiting_for_a_replica(own_mysql):
+            connections = set()
             for row in "ab":
-                with pytest.raises(CommitUnconfirmed):
+                with pytest.raises(CommitUnconfirmed) as caught:
                     await pool.run(inserting(row), budget_s=PATIENCE_S)
+                connections.add(caught.value.connection_id)
+            assert len(connections) == 2, "a receiver counts unconfirmed COMMITs by their connections"
             with pytest.raises(NotCommitted):
                 await pool.run(inserting("c"), budget_s=2)
             assert pool.stalled

@@ -19,11 +19,12 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-# The way to the server has no TLS, so that the fault proxy can be there.
+# With PREFERRED, the fault proxy can be on the way to the server: it offers no TLS.
+_TLS: Final = "client_ssl_mode=REQUIRED\nserver_ssl_mode=PREFERRED"
 MODES: Final = {
-    "plain": "client_ssl_mode=DISABLED",
-    "tls": "client_ssl_mode=REQUIRED",
-    "sharing": "client_ssl_mode=REQUIRED\nconnection_sharing=1\nconnection_sharing_delay=0",
+    "plain": "client_ssl_mode=DISABLED\nserver_ssl_mode=DISABLED",
+    "tls": _TLS,
+    "sharing": f"{_TLS}\nconnection_sharing=1\nconnection_sharing_delay=0",
 }
 
 
@@ -59,7 +60,6 @@ destinations={server[0]}:{server[1]}
 routing_strategy=first-available
 client_ssl_cert={identity.certificate}
 client_ssl_key={identity.key}
-server_ssl_mode=DISABLED
 {MODES[mode]}
 """)
     loader, option, libraries, program = debian.with_loader(root, "usr/bin/mysqlrouter")
