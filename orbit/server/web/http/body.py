@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
+from orbit.protocol.http.patterns import in_words
 from orbit.protocol.json import strict
 from orbit.server.offload import offload
 
@@ -90,7 +91,7 @@ def _problem(message: str) -> InvalidValue:
         return InvalidValue(path or "body", "has an unknown member")
     if message.startswith(_NO_SUCH_VALUE):
         return InvalidValue(path or "body", "is not one of the allowed values")
-    return InvalidValue(path or "body", message[:1].lower() + message[1:])
+    return InvalidValue(path or "body", in_words(message[:1].lower() + message[1:]))
 
 
 def _too_large(max_bytes: int) -> ApiError:

@@ -345,3 +345,10 @@ async def test_the_queues_of_a_credential_are_its_own(api: Api, credentials: dic
         "created_at": queue["created_at"],
         "paused": False,
     }
+
+
+@pytest.mark.parametrize("member", ["queue_id", "handler", "handler_version", "latest_start_at", "concurrency_key"])
+async def test_a_wrong_form_is_explained_without_a_regular_expression(api: Api, member: str) -> None:
+    message = (await api.submit(**{member: "not this"})).json()["message"]
+    assert message.startswith(f"{member}: ")
+    assert "regex" not in message
