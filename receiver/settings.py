@@ -26,7 +26,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode
+from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.network.loopback import is_loopback
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_name
@@ -182,7 +182,7 @@ def exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
 
     This is not an error, because the network may be private. Production systems need verified TLS.
     """
-    if all(is_loopback(host) for host, _ in dsn.hosts):
+    if all(is_socket(host) or is_loopback(host) for host, _ in dsn.hosts):
         return None
     if dsn.ssl.mode is SSLMode.DISABLED:
         return f"{variable}: events and results are sent over the network unencrypted; set ssl_ca or ssl_mode"

@@ -5,6 +5,7 @@
 
 Reserved characters in the user name, password and database name are percent-encoded (RFC 3986, section 2.1). Several
 hosts are the members of one replicated database. A connection uses the first one that answers and accepts writes.
+A host that begins with / is a Unix socket, as in the option `unix_socket`. `dsn_forms` has the other accepted forms.
 
 By default, TLS is off. `ssl_ca` alone means VERIFY_IDENTITY: the certificate and the host name are checked. The modes
 are those of the MySQL client (manual 6.3.1): DISABLED, REQUIRED (encrypted, but the server is not verified), VERIFY_CA
@@ -27,18 +28,21 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from urllib.parse import parse_qsl, quote, unquote
+from typing import TypeVar
+from urllib.parse import quote, unquote
 
+from orbit.mysql.dsn_forms import read_options, without_scheme
 from orbit.network.trust import ClientCertificate
 
+T = TypeVar("T")
+
 DEFAULT_PORT = 3306
-_OPTIONS = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "time_zone")
 _ZONE = re.compile(r"[+-]\d\d?:[0-5]\d|[A-Za-z][\w/+-]{0,63}", re.ASCII)
 _log = logging.getLogger(__name__)
 
 
 class InvalidDSN(ValueError):
-    """The DSN is not valid. The message has the name of the setting and the reason, but no part of the DSN."""
+    """The DSN is not valid. The message has the name of the setting and the reason, but no value of the DSN."""
 
     def __init__(self, source: str, reason: str) -> None:
         super().__init__(source, reason)
@@ -129,9 +133,7 @@ class DSN:
 
         If the DSN is in a file, `again` returns its current text; see `Account`. Raises InvalidDSN.
         """
-        scheme, separator, rest = text.strip().partition("://")
-        if not separator or scheme != "mysql":
-            raise InvalidDSN(source, "must start with mysql://")
+        rest = _translated(without_scheme, text.strip(), source)
         if "#" in rest:
             raise InvalidDSN(source, "write # as %23")
         rest, _, query = rest.partition("?")
@@ -142,8 +144,12 @@ class DSN:
         user, _, password = account.partition(":")
         if not at or not user:
             raise InvalidDSN(source, "has no user")
-        user, password = _decode(user, source), _password(password, source)
-        options = _options(query, source)
+        user, password = _decode(user, source), _decode(password, source)
+        options = _translated(read_options, query, source)
+        if "unix_socket" in options:
+            if not is_socket(options["unix_socket"]):
+                raise InvalidDSN(source, "unix_socket must be an absolute path")
+            addresses = quote(options["unix_socket"], safe="")
         return cls(
             hosts=tuple(_host(address, source) for address in addresses.split(",")),
             user=user,
@@ -181,7 +187,7 @@ class DSN:
         return f"DSN({str(self)!r})"
 
     def _text(self, password: str) -> str:
-        addresses = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.hosts)
+        addresses = ",".join(_address(host, port) for host, port in self.hosts)
         text = f"mysql://{quote(self.user, safe='')}:{password}@{addresses}/{quote(self.database or '', safe='')}"
         options = []
         if self.ssl.ca is not None:
@@ -204,15 +210,27 @@ def _decode(text: str, source: str) -> str:
     raise InvalidDSN(source, "a percent-encoded part is not UTF-8")
 
 
-def _password(text: str, source: str) -> str:
-    password = _decode(text, source)
-    if any(ord(character) > 0xFF for character in password):
-        # The driver sends passwords as latin-1.
-        raise InvalidDSN(source, "the password has a character outside latin-1")
-    return password
+def _translated(translate: Callable[[str], T], text: str, source: str) -> T:
+    try:
+        return translate(text)
+    except ValueError as error:
+        raise InvalidDSN(source, str(error)) from None
+
+
+def is_socket(host: str) -> bool:
+    """Return whether a host of a DSN is the path of a Unix socket."""
+    return host.startswith("/")
+
+
+def _address(host: str, port: int) -> str:
+    if is_socket(host):
+        return quote(host, safe="")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _host(address: str, source: str) -> tuple[str, int]:
+    if is_socket(unquote(address)):
+        return _decode(address, source), DEFAULT_PORT
     if address.startswith("["):
         host, bracket, port = address[1:].partition("]")
         if not bracket or (port and not port.startswith(":")):
@@ -238,25 +256,10 @@ def _database(path: str, source: str, *, required: bool) -> str | None:
     return name or None
 
 
-def _options(query: str, source: str) -> dict[str, str]:
-    options: dict[str, str] = {}
-    try:
-        pairs = parse_qsl(query, keep_blank_values=True, strict_parsing=bool(query), errors="strict")
-    except ValueError:
-        pairs = [("", "")]
-    for name, value in pairs:
-        if name not in _OPTIONS:
-            raise InvalidDSN(source, f"the only options are {', '.join(_OPTIONS[:-1])} and {_OPTIONS[-1]}")
-        if name in options or not value:
-            raise InvalidDSN(source, f"{name} is empty or given twice")
-        options[name] = value
-    return options
-
-
 def _time_zone(options: dict[str, str], source: str) -> str | None:
     if "time_zone" not in options:
         return None
-    zone = options["time_zone"].replace(" ", "+")  # in a query, a plain + means a space
+    zone = options["time_zone"].replace(" ", "+").strip("'\"")  # a plain + means a space; Go needs the quotes
     if not _ZONE.fullmatch(zone):
         raise InvalidDSN(source, "time_zone must be an offset such as +08:00, a name such as Asia/Shanghai, or SYSTEM")
     return zone
@@ -271,7 +274,7 @@ def _ssl(options: dict[str, str], source: str) -> SSLOptions:
         raise InvalidDSN(source, "ssl_cert and ssl_key belong together; set both")
     if "ssl_mode" not in options:
         return SSLOptions(SSLMode.VERIFY_IDENTITY if ca or own else SSLMode.DISABLED, ca, own)
-    name = options["ssl_mode"].upper().replace("-", "_")
+    name = options["ssl_mode"]
     if name == "PREFERRED":
         raise InvalidDSN(source, "ssl_mode=PREFERRED can continue without encryption; use REQUIRED or VERIFY_CA")
     if name not in SSLMode.__members__:

@@ -6,6 +6,40 @@ import pytest
 
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, SSLOptions
 
+FORMS = "must start with mysql://, or have the form user:password@tcp(host:port)/database"
+OPTIONS = "there are ssl_ca, ssl_cert, ssl_key, ssl_mode, time_zone, unix_socket"
+
+
+@pytest.mark.parametrize(
+    ("clean", "forms"),
+    {
+        "u:p@h/d": [
+            "mysql+pymysql://u:p@h/d?charset=utf8mb4&connect_timeout=3&",
+            "MySQL+aiomysql://u:p@h/d?ssl_disabled=True",
+            "u:p@tcp(h:3306)/d?parseTime=true&loc=Asia%2FShanghai&charset=utf8mb4,utf8&tls=false",
+            "mysql://u:p@tcp(h)/d",
+        ],
+        "u:p@127.0.0.1/d": ["u:p@/d", "u:p@tcp(:3306)/d"],
+        "u:%40%3A%2F%2F%3F%23%2541%E4%BD%A0@[::1]:1/d": ["u:@://?#%41你@tcp([::1]:1)/d"],
+        "u:p%40%28x%29@h/d": ["mysql://u:p@(x)@h/d"],
+        "u:p@h/d?ssl_mode=REQUIRED": ["mysql://u:p@h/d?ssl-mode=REQUIRED", "u:p@tcp(h)/d?tls=skip-verify"],
+        "u:p@h/d?ssl_mode=VERIFY_IDENTITY": [
+            "u:p@tcp(h)/d?tls=true",
+            "mysql://u:p@h/d?ssl_verify_cert=true&ssl_verify_identity=true",
+        ],
+        "u:p@h/d?ssl_ca=/a&ssl_mode=VERIFY_CA": ["mysql://u:p@h/d?ssl-ca=/a&ssl_check_hostname=false"],
+        "u:p@h/d?time_zone=+08:00": ["u:p@tcp(h)/d?time_zone=%27%2B08:00%27"],
+        "u:p@/d?unix_socket=/run/s": [
+            "u:p@unix(/run/s)/d",
+            "mysql://u:p@localhost/d?socket=%2Frun%2Fs",
+            "mysql://u:p@(/run/s)/d",
+        ],
+    }.items(),
+)
+def test_forms_of_other_programs_mean_the_same(clean: str, forms: list[str]) -> None:
+    dsn = DSN.parse(f"mysql://{clean}")
+    assert {DSN.parse(form) for form in (*forms, dsn.render())} == {dsn}
+
 
 def test_all_parts_are_read() -> None:
     dsn = DSN.parse("mysql://ann:s%40c%2Fr%3At@db.example:3307/inbox")
@@ -43,9 +77,9 @@ def test_tls_options_are_read(query: str, ssl: SSLOptions) -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("", "must start with mysql://"),
-        ("u:p@h/d", "must start with mysql://"),
-        ("postgres://u:p@h/d", "must start with mysql://"),
+        ("", FORMS),
+        ("u:p@h/d", FORMS),
+        ("postgres://u:p@h/d", FORMS),
         ("mysql://h/d", "has no user"),
         ("mysql://:p@h/d", "has no user"),
         ("mysql://u:p@/d", "has no host"),
@@ -64,11 +98,14 @@ def test_tls_options_are_read(query: str, ssl: SSLOptions) -> None:
         ("mysql://u:s?ecret@h/d", "percent-encode @, / and ? in the user name, password and database"),
         ("mysql://u:s#ecret@h/d", "write # as %23"),
         ("mysql://u:%ff@h/d", "a percent-encoded part is not UTF-8"),
-        ("mysql://u:%E4%BD%A0@h/d", "the password has a character outside latin-1"),
         ("mysql://u:p@h/d?ssl_cert=c.pem", "ssl_cert and ssl_key belong together; set both"),
         ("mysql://u:p@h/d?ssl_cert=c&ssl_key=k&ssl_mode=DISABLED", "ssl_mode=DISABLED would ignore ssl_cert"),
-        ("mysql://u:p@h/d?charset=latin1", "the only options are ssl_ca, ssl_cert, ssl_key, ssl_mode and time_zone"),
-        ("mysql://u:p@h/d?ssl_ca", "the only options are ssl_ca, ssl_cert, ssl_key, ssl_mode and time_zone"),
+        ("mysql://u:p@h/d?charset=latin1", "charset must be utf8mb4"),
+        ("mysql://u:p@h/d?passwd=secret", f"the option passwd is unknown; {OPTIONS}"),
+        ("mysql://u:p@h/d?tls=1&%1B=1", f"the option number 2 is unknown; {OPTIONS}"),
+        ("mysql://u:p@h/d?tls=true&ssl_mode=DISABLED", "tls and ssl_mode contradict each other; use only ssl_mode"),
+        ("u:p@tcp(h)/d?tls=custom", "tls must be true or false; for your own certificates, use ssl_ca"),
+        ("mysql://u:p@/d?socket=s", "unix_socket must be an absolute path"),
         ("mysql://u:p@h/d?ssl_ca=", "ssl_ca is empty or given twice"),
         ("mysql://u:p@h/d?ssl_ca=/a&ssl_ca=/b", "ssl_ca is empty or given twice"),
         ("mysql://u:p@h/d?ssl_mode=off", "ssl_mode must be one of DISABLED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY"),
