@@ -10,7 +10,7 @@ from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement, compile_whole
 from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, metadata
-from receiver.upkeep.migrate import STEPS
+from receiver.upkeep.migrate import STEPS, define
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -66,7 +66,7 @@ async def init(dsn: DSN) -> int:
         await _check_present(lane)
         try:
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
-                await lane.define(statement, budget_s=CALL_S)
+                await define(lane, statement, budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno == _TABLE_EXISTS:
                 # The table did not exist a moment ago, so another `init` is running.

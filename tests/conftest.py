@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import hypothesis
 import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES, MySQLServer, mysql_server
+from tests.support.database.seekdb import seekdb
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 
 if TYPE_CHECKING:
@@ -58,12 +60,26 @@ def own_mysql() -> Iterator[MySQLServer]:
         yield server
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--seekdb", type=Path, help="keep receivers' tables in this program; see `make test-oceanbase`")
+
+
+@pytest.fixture(scope="session")
+def receiver_server(request: pytest.FixtureRequest) -> Iterator[MySQLServer]:
+    """The server for the databases of receivers."""
+    if program := request.config.getoption("--seekdb"):
+        with seekdb(program) as server:
+            yield server
+    else:
+        yield request.getfixturevalue("mysql")
+
+
 @pytest.fixture
-def receiver_dsns(mysql: MySQLServer) -> Iterator[ReceiverDSNs]:
+def receiver_dsns(receiver_server: MySQLServer) -> Iterator[ReceiverDSNs]:
     """A fresh, empty receiver database with its accounts."""
-    database = mysql.create_database("receiver")
-    yield receiver_accounts(mysql, database)
-    mysql.drop_database(database)
+    database = receiver_server.create_database("receiver")
+    yield receiver_accounts(receiver_server, database)
+    receiver_server.drop_database(database)
 
 
 @pytest.fixture(scope="session")

@@ -13,30 +13,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.checks.server import Problem
 
-_PERSIST: Final = "run: SET PERSIST {name} = {value}"
-_RESTART: Final = "set it in the options file of the server, and restart the server"
-
-_SETTINGS: Final = {
-    "version": "upgrade the server, or use another one",
-    "innodb_flush_log_at_trx_commit": _PERSIST.format(name="innodb_flush_log_at_trx_commit", value="1"),
-    "log_bin": "remove skip-log-bin from the options file of the server, and restart it",
-    "sync_binlog": _PERSIST.format(name="sync_binlog", value="1"),
-    "binlog_error_action": _PERSIST.format(name="binlog_error_action", value="ABORT_SERVER"),
-    "sql_log_bin": "something turns it off for this account, for example init_connect; remove that",
-    "rpl_semi_sync_source_wait_point": _PERSIST.format(name="rpl_semi_sync_source_wait_point", value="AFTER_SYNC"),
-    "rpl_semi_sync_master_wait_point": _PERSIST.format(name="rpl_semi_sync_master_wait_point", value="AFTER_SYNC"),
-    "group_replication_single_primary_mode": "run: SELECT group_replication_switch_to_single_primary_mode()",
-    "group_replication_start_on_boot": _PERSIST.format(name="group_replication_start_on_boot", value="ON"),
-    "innodb_flush_method": _RESTART,
-    "Innodb_redo_log_enabled": "run: ALTER INSTANCE ENABLE INNODB REDO_LOG",
-    "binlog_format": _PERSIST.format(name="binlog_format", value="ROW"),
-    "innodb_force_recovery": _RESTART,
-    "max_allowed_packet": _PERSIST.format(name="max_allowed_packet", value="67108864"),
-    "connection_memory_limit": _PERSIST.format(name="connection_memory_limit", value="DEFAULT"),
-    "read_only": "connect to the server that takes writes, or run there: SET PERSIST read_only = OFF",
-    "super_read_only": "connect to the server that takes writes, or run there: SET PERSIST read_only = OFF",
-}
-
 _VARIABLES: Final = {
     "ORBIT_RECEIVER_DSN": "set it to mysql://user:password@host:port/database",
     "ORBIT_URL": "set it to the address of Orbit, such as https://orbit.example.com",
@@ -61,8 +37,8 @@ _GRANT: Final = re.compile(
 
 def for_problem(problem: Problem) -> str:
     """Return what to do about a wrong setting of the server, or about a difference of the tables."""
-    if problem.variable in _SETTINGS:
-        return _SETTINGS[problem.variable]
+    if problem.advice:
+        return problem.advice
     if problem.found == "absent" and problem.needed == "a table":
         return "run: receiver init"
     return "change the table back; schema.sql has its definition"

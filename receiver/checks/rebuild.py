@@ -43,7 +43,7 @@ _LOCK: Final = Statement(
     (*_KEY, "task_ids"),
 )
 _PRESENT: Final = Statement(
-    f"SELECT event_id FROM receiver_inbox{_WHERE} AND event_id IN (%s) ORDER BY event_id FOR SHARE",  # noqa: S608
+    f"SELECT event_id FROM receiver_inbox{_WHERE} AND event_id IN (%s) ORDER BY event_id LOCK IN SHARE MODE",  # noqa: S608
     (*_KEY, "event_ids"),
 )
 _MARK: Final = Statement(

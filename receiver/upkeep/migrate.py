@@ -17,8 +17,10 @@ from collections.abc import Mapping, Sequence
 from importlib import resources
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
 from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.connection.session import for_server
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
@@ -108,10 +110,16 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
                 return left if check else done
             if done and left[0] is done[-1]:
                 raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
-            await lane.define(left[0].statement, budget_s=CALL_S)
+            await define(lane, left[0].statement, budget_s=CALL_S)
             done.append(left[0])
     finally:
         await lane.close()
+
+
+async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:
+    """Like `Lane.define`, with the collation that this server has."""
+    text = for_server(statement.text, await lane.read(read_version, budget_s=budget_s))
+    await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
 async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: bool) -> int:

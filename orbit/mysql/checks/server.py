@@ -1,27 +1,25 @@
-"""Check that the server does not lose confirmed transactions: read its settings, and compare them with the
-requirements.
-
-A confirmed COMMIT must survive a crash. A transaction must also survive a crash as soon as another session can see it,
-because the receiver acknowledges an event that it finds in the inbox, and the platform answers a request that it finds
-done, without their own COMMIT. This needs the binary log: with it and `sync_binlog=1`, other sessions see a transaction
-only after it is on disk. Without it, InnoDB shows the transaction first and writes its log afterwards. For the same
-reason, replicas must confirm before other sessions see it (AFTER_SYNC). Almost all required values are the defaults of
-MySQL 8.4.
-"""
+"""Read the settings of a server, and compare them with the rules of its profile."""
 
 from __future__ import annotations
 
+import logging
+import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.checks.profiles import IDENTIFYING, OCEANBASE, PROFILES, Profile, Rule, profile_of
+from orbit.mysql.connection.session import READ_VERSION
 from orbit.mysql.statement import Statement
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
+WAIVE_VARIABLE: Final = "ORBIT_MYSQL_WAIVE"
+
 _MIB: Final = 1024 * 1024
+_log: Final = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +29,8 @@ class Problem:
     variable: str
     found: str
     needed: str
+    reason: str = ""
+    advice: str = ""
 
     def __str__(self) -> str:
         return f"{self.variable} is {self.found}, needed: {self.needed}"
@@ -50,111 +50,115 @@ class Requirements:
     connection_memory_limit: int = 16 * _MIB
     """The server closes a connection that uses more memory than this. It needs several copies of a large statement."""
     takes_writes: bool = True
+    platform: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class _Rule:
-    variable: str
-    needed: str
-    fits: Callable[[str], bool] | None = None
-    """With None, only the needed value itself is accepted."""
-    may_be_absent: bool = False
+_RULES: Final = {rule.variable: rule for profile in PROFILES for rule in profile.rules}
+_WAIVABLE: Final = tuple(name for name, rule in _RULES.items() if rule.harmless_if)
+_SIZES: Final = ("max_allowed_packet", "connection_memory_limit")
 
-    def judge(self, facts: ServerFacts) -> list[Problem]:
-        found = facts.get(self.variable)
-        if found is None:
-            return [] if self.may_be_absent else [Problem(self.variable, "absent", self.needed)]
-        fits = found == self.needed if self.fits is None else self.fits(found)
-        return [] if fits else [Problem(self.variable, found or "empty", self.needed)]
-
-
-_DURABLE: Final = (
-    _Rule("innodb_flush_log_at_trx_commit", "1"),
-    _Rule("log_bin", "ON"),
-    _Rule("sync_binlog", "1"),
-    _Rule("binlog_error_action", "ABORT_SERVER"),
-    # A session setting. With 0, transactions are not written to the binary log, which has the same effect as no log.
-    _Rule("sql_log_bin", "ON"),
-    # Only exists while the plugin is loaded. In 8.4, the plugin uses its older name.
-    _Rule("rpl_semi_sync_source_wait_point", "AFTER_SYNC", may_be_absent=True),
-    _Rule("rpl_semi_sync_master_wait_point", "AFTER_SYNC", may_be_absent=True),
-    # Two settings that are only useful for measurements and for loading data.
-    _Rule(
-        "innodb_flush_method",
-        "one that flushes, such as O_DIRECT",
-        lambda found: found.lower() not in {"nosync", "littlesync"},
-        may_be_absent=True,
-    ),
-    _Rule("Innodb_redo_log_enabled", "ON", may_be_absent=True),
-    # Both only exist while the plugin for Group Replication is loaded, and are ON by default. With several primaries, a
-    # row that is locked on one of them can be changed on another.
-    _Rule("group_replication_single_primary_mode", "ON", may_be_absent=True),
-    # A restarted server is read-only until it is in the group again. With OFF, it accepts writes that the group never
-    # gets.
-    _Rule("group_replication_start_on_boot", "ON", may_be_absent=True),
-)
-_WORKING: Final = (
-    # With STATEMENT, InnoDB refuses changes at READ COMMITTED, and an ordinary account cannot change this setting.
-    _Rule("binlog_format", "ROW", lambda found: found != "STATEMENT", may_be_absent=True),
-    # For reading what is left of damaged tables. InnoDB refuses all changes with error 1881 or 1036.
-    _Rule(
-        "innodb_force_recovery",
-        "0 (repair or restore the data, then restart MySQL without it)",
-        lambda found: found == "0",
-    ),
-)
-
-JUDGED: Final = (
-    "version",
-    "version_comment",
-    "max_allowed_packet",
-    "connection_memory_limit",
-    "read_only",
-    "super_read_only",
-    *(rule.variable for rule in (*_DURABLE, *_WORKING)),
-)
+JUDGED: Final = ("version", "version_comment", *_SIZES, "read_only", "super_read_only", *_RULES)
 """The names of the settings to check."""
 
-_FACTS: Final = Statement(
-    "SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.global_variables WHERE VARIABLE_NAME IN (%s)"
-    " UNION ALL SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.global_status"
-    " WHERE VARIABLE_NAME = 'Innodb_redo_log_enabled'"
-    " UNION ALL SELECT 'sql_log_bin', IF(@@SESSION.sql_log_bin, 'ON', 'OFF')",
-    ("names",),
+# SHOW, because not every server has performance_schema.
+_FACTS: Final = (
+    Statement("SHOW GLOBAL VARIABLES WHERE Variable_name IN (%s)", ("names",), {"names": (*JUDGED, *IDENTIFYING)}),
+    Statement("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'"),
+    Statement("SHOW SESSION VARIABLES WHERE Variable_name IN ('sql_log_bin', 'wsrep_on')"),
 )
+_EARLY_RELEASE: Final = Statement("SHOW PARAMETERS LIKE 'enable_early_lock_release'")
 
 
 async def read_facts(transaction: Transaction) -> ServerFacts:
-    """Read the settings in one round trip. This needs no privileges. Raises StatementFailed."""
-    return {str(name): str(value) for name, value in await transaction.fetch(_FACTS, {"names": JUDGED})}
+    """Read the settings. This needs no privileges. Raises StatementFailed."""
+    facts: dict[str, str] = {}
+    for statement in _FACTS:
+        facts |= {str(name): str(value) for name, value in await transaction.fetch(statement)}
+    if profile_of(facts) is OCEANBASE:
+        # One row for each server. Name, type and value follow columns that differ between editions.
+        name = "enable_early_lock_release"
+        if values := {str(row[row.index(name) + 2]).title() for row in await transaction.fetch(_EARLY_RELEASE)}:
+            facts[name] = " and ".join(sorted(values))
+    return facts
+
+
+async def read_version(transaction: Transaction) -> str:
+    """Return what the server calls itself. Raises StatementFailed."""
+    ((version,),) = await transaction.fetch(Statement(READ_VERSION))
+    return str(version)
+
+
+async def check_settings(transaction: Transaction, requirements: Requirements) -> list[Problem]:
+    """Return the wrong settings, and warn of those that the environment waives. Raises StatementFailed."""
+    return waive(judge(await read_facts(transaction), requirements), os.environ.get(WAIVE_VARIABLE, ""))
+
+
+def waive(problems: Sequence[Problem], names: str) -> list[Problem]:
+    """Return the problems without the named ones, with a warning for each name. A wrong name is a problem itself."""
+    left = list(problems)
+    for name in names.lower().replace(",", " ").split():
+        if name in _WAIVABLE:
+            rule = _RULES[name]
+            _log.warning("%s: %s is not checked; unless %s, %s", WAIVE_VARIABLE, name, rule.harmless_if, rule.reason)
+            left = [problem for problem in left if problem.variable != name]
+        else:
+            left.append(Problem(WAIVE_VARIABLE, name, " or ".join(_WAIVABLE), advice="remove this name"))
+    return left
+
+
+def explain(problems: Iterable[Problem]) -> str:
+    """Return the problems as one line, each with its reason and advice."""
+    return "; ".join(
+        f"{one} ({notes})" if (notes := "; ".join(filter(None, (one.reason, one.advice)))) else str(one)
+        for one in problems
+    )
 
 
 def judge(facts: ServerFacts, requirements: Requirements) -> list[Problem]:
     """Return all settings that do not meet the requirements. No I/O."""
-    rules = [*_DURABLE, *_WORKING, *_sizes(requirements)]
+    profile = profile_of(facts)
+    rules = [*profile.rules, *(_size(profile, name, getattr(requirements, name)) for name in _SIZES)]
     if requirements.takes_writes:
-        rules.append(_Rule("super_read_only" if facts.get("super_read_only") == "ON" else "read_only", "OFF"))
-    return [*_product(facts, requirements), *(problem for rule in rules for problem in rule.judge(facts))]
+        name = "super_read_only" if facts.get("super_read_only") == "ON" else "read_only"
+        advice = "connect to the server that takes writes, or " + profile.to_set.format(name="read_only", value="OFF")
+        rules.append(Rule(name, "OFF", "the server refuses all changes", advice))
+    problems = []
+    if needed := _other_product(profile, facts, requirements):
+        advice = "upgrade the server, or use another one"
+        problems.append(Problem("version", facts.get("version", "absent"), needed, advice=advice))
+    for rule in rules:
+        found = facts.get(rule.variable)
+        if not _fits(rule, found):
+            shown = "absent" if found is None else found or "empty"
+            problems.append(Problem(rule.variable, shown, rule.needed, rule.reason, _advice(profile, rule)))
+    return problems
 
 
-def _sizes(requirements: Requirements) -> list[_Rule]:
-    sizes = {
-        "max_allowed_packet": requirements.max_allowed_packet,
-        "connection_memory_limit": requirements.connection_memory_limit,
-    }
-    return [_Rule(name, f"at least {least}", _at_least(least), may_be_absent=True) for name, least in sizes.items()]
+def _fits(rule: Rule, found: str | None) -> bool:
+    if found is None:
+        return rule.may_be_absent
+    return found == rule.needed if rule.fits is None else rule.fits(found)
 
 
-def _at_least(least: int) -> Callable[[str], bool]:
-    return lambda found: int(found) >= least
+def _advice(profile: Profile, rule: Rule) -> str:
+    name = rule.variable
+    advice = profile.switches.get(name) or rule.advice or profile.to_set.format(name=name, value=rule.needed)
+    return f"{advice}; or, if {rule.harmless_if}, set {WAIVE_VARIABLE}={name}" if rule.harmless_if else advice
 
 
-def _product(facts: ServerFacts, requirements: Requirements) -> list[Problem]:
-    needed = ".".join(str(part) for part in requirements.version)
-    version = facts.get("version", "absent")
-    if "mariadb" in f"{version} {facts.get('version_comment', '')}".lower():
-        return [Problem("version", version, f"MySQL {needed} or newer; MariaDB is another product")]
-    numbers = re.match(r"(\d+)\.(\d+)", version)
-    if numbers is None or (int(numbers[1]), int(numbers[2])) < requirements.version:
-        return [Problem("version", version, f"MySQL {needed} or newer")]
-    return []
+def _size(profile: Profile, name: str, least: int) -> Rule:
+    advice = profile.to_set.format(name=name, value=max(least, 64 * _MIB))
+    reason = "the server refuses large events"
+    return Rule(name, f"at least {least}", reason, advice, lambda found: int(found) >= least, may_be_absent=True)
+
+
+def _other_product(profile: Profile, facts: ServerFacts, requirements: Requirements) -> str | None:
+    mysql = "MySQL {}.{} or newer".format(*requirements.version)
+    if profile.refused:
+        return f"{mysql}; {profile.name} {profile.refused}"
+    if requirements.platform and profile.no_platform:
+        return f"{mysql}; {profile.name} lacks {profile.no_platform}"
+    numbers = re.search(r"(\d+)\.(\d+)", facts.get("version_comment" if profile.version else "version", ""))
+    if numbers and (int(numbers[1]), int(numbers[2])) >= (profile.version or requirements.version):
+        return None
+    return "{} {}.{} or newer".format(profile.name, *profile.version) if profile.version else mysql

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sqlalchemy.types import String
 
 from orbit.mysql.checks.server import Problem
+from orbit.mysql.connection.session import COLLATION, for_server
 from orbit.mysql.statement import DIALECT, Statement
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ VIEW: Final = TableShape(engine="VIEW", columns=MappingProxyType({}), primary_ke
 
 _NAMES: Final = ("names",)
 _TABLES: Final = Statement(
-    "SELECT TABLE_NAME, IF(TABLE_TYPE = 'BASE TABLE', ENGINE, NULL) FROM information_schema.TABLES"
+    "SELECT TABLE_NAME, IF(TABLE_TYPE = 'BASE TABLE', ENGINE, NULL), VERSION() FROM information_schema.TABLES"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN (%s)",
     _NAMES,
 )
@@ -74,7 +75,7 @@ _COLUMNS: Final = Statement(
     _NAMES,
 )
 _KEYS: Final = Statement(
-    "SELECT TABLE_NAME, INDEX_NAME, COALESCE(COLUMN_NAME, EXPRESSION), SUB_PART, NON_UNIQUE"
+    "SELECT TABLE_NAME, INDEX_NAME, CAST(COALESCE(COLUMN_NAME, EXPRESSION) AS CHAR), SUB_PART, NON_UNIQUE"
     " FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN (%s)"
     " ORDER BY TABLE_NAME, INDEX_NAME, SEQ_IN_INDEX",
     _NAMES,
@@ -100,16 +101,14 @@ async def read_tables(transaction: Transaction, names: Collection[str]) -> dict[
     foreign_keys = await transaction.fetch(_FOREIGN_KEYS, wanted)
     triggers = await transaction.fetch(_TRIGGERS, wanted)
     shapes = {}
-    for name, engine in engines:
+    for name, engine, version in engines:
         if engine is None:
             shapes[name] = VIEW
             continue
         unique = _keys(row for row in keys if row[0] == name and not row[4])
         shapes[name] = TableShape(
             engine=engine,
-            columns={
-                row[1]: ColumnShape(row[2], row[3] == "YES", row[4], bool(row[5])) for row in columns if row[0] == name
-            },
+            columns={row[1]: _column(row, version) for row in columns if row[0] == name},
             primary_key=unique.pop("PRIMARY", ()),
             unique_keys=frozenset(unique.values()),
             indexes=frozenset(row[1] for row in keys if row[0] == name and row[4]),
@@ -117,6 +116,14 @@ async def read_tables(transaction: Transaction, names: Collection[str]) -> dict[
             triggers=frozenset(row[1] for row in triggers if row[0] == name),
         )
     return shapes
+
+
+def _column(row: tuple[Any, ...], version: str) -> ColumnShape:
+    """Return a column in MySQL's terms. OceanBase adds display widths, and has another binary collation."""
+    _, _, kind, nullable, collation, fills_itself = row
+    if collation == for_server(COLLATION, version):
+        collation = COLLATION
+    return ColumnShape(re.sub(r"int\((?!1\))\d+\)", "int", kind), nullable == "YES", collation, bool(fills_itself))
 
 
 def _keys(rows: Iterable[tuple[Any, ...]]) -> dict[str, tuple[str, ...]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
@@ -15,9 +16,9 @@ import pymysql
 from pymysql.constants import CR
 
 from orbit.files import UnusableFile
-from orbit.mysql.connection.dial import ADVICE, ssl_context
-from orbit.mysql.connection.session import set_statement
-from orbit.mysql.dsn import DSN
+from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
+from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
+from orbit.mysql.dsn import DSN, is_socket
 from orbit.network.connect import connect as connect_tcp
 from orbit.network.failure import explain
 
@@ -49,7 +50,10 @@ def connect(
         context = ssl_context(dsn.ssl)
     except UnusableFile as error:
         raise CannotConnect(str(error)) from None
-    settings = set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s)
+
+    def settings(version: str) -> str:
+        return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
+
     for position, (host, port) in enumerate(dsn.hosts, 1):
         last = position == len(dsn.hosts)
         try:
@@ -57,15 +61,15 @@ def connect(
                 host=host,
                 port=port,
                 user=dsn.user,
-                password=dsn.password,
+                password=dsn.password.encode(errors="surrogateescape"),  # the driver would choose latin-1
                 database=dsn.database,
                 charset="utf8mb4",
-                autocommit=autocommit,
+                autocommit=None,
                 ssl=context,
                 read_timeout=answer_s,
                 write_timeout=answer_s,
-                init_command=settings,
             )
+            _settle(connection, settings, autocommit=autocommit)
         except pymysql.OperationalError:
             if last:
                 raise
@@ -76,9 +80,27 @@ def connect(
     raise AssertionError("a DSN has at least one host")
 
 
+def _settle(
+    connection: pymysql.Connection[pymysql.cursors.Cursor], settings: Callable[[str], str], *, autocommit: bool
+) -> None:
+    try:
+        with connection.cursor() as cursor:
+            version = connection.get_server_info()
+            if hides_product(version):
+                cursor.execute(READ_VERSION)
+                ((version,),) = cursor.fetchall()
+            cursor.execute(settings(version))
+        connection.autocommit(autocommit)
+    except BaseException:
+        connection.close()
+        raise
+
+
 def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymysql.cursors.Cursor]:
     connection: pymysql.Connection[pymysql.cursors.Cursor]
     connection = pymysql.connect(host=host, port=port, defer_connect=True, **options)
+    # On a Unix socket, the server expects the password without RSA. The driver's own option leaks a failed socket.
+    connection._secure = is_socket(host)  # noqa: SLF001
     try:
         # In a thread, because the caller's thread may have an event loop.
         with ThreadPoolExecutor(1) as thread:
@@ -90,13 +112,19 @@ def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymy
         cause = getattr(error, "original_exception", error)
         if not isinstance(cause, OSError):
             raise
-        raise CannotConnect(explain(cause, f"{host}:{port}", ADVICE)[1]) from None
+        reason = no_socket(host, cause) if is_socket(host) else explain(cause, f"{host}:{port}", ADVICE)[1]
+        raise CannotConnect(reason) from None
     return connection
 
 
 async def _open(host: str, port: int) -> socket.socket:
     async with asyncio.timeout(CONNECT_S):
-        return await connect_tcp(host, port)
+        if not is_socket(host):
+            return await connect_tcp(host, port)
+        with socket.socket(socket.AF_UNIX) as link:
+            link.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(link, host)
+            return link.dup()
 
 
 def _read_only(connection: pymysql.Connection[pymysql.cursors.Cursor]) -> bool:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.driver import Connection, Refused, errno_of
-from orbit.mysql.connection.session import set_statement
-from orbit.mysql.dsn import DSN, SSLMode, SSLOptions
+from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
+from orbit.mysql.dsn import DSN, SSLMode, SSLOptions, is_socket
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage, classify
 from orbit.network.failure import CERTIFICATE_PROBLEMS, Problem
 from orbit.network.failure import explain as explain_connection
@@ -102,6 +102,7 @@ class Dialer:
         connection = Connection(
             host=host,
             port=port,
+            unix_socket=host if is_socket(host) else None,
             user=user,
             password=password,
             db=self._dsn.database,
@@ -123,15 +124,20 @@ class Dialer:
         connection.drop()
         if not isinstance(error, Exception):
             raise error
-        raise explain(error, f"{host}:{port}")
+        if is_socket(host) and isinstance(error.__cause__, OSError):
+            raise NotCommitted(errno_of(error), Kind.RECONNECT, Stage.OPENING, no_socket(host, error.__cause__))
+        raise explain(error, host if is_socket(host) else f"{host}:{port}")
 
     async def _settle(self, connection: Connection) -> None:
-        times = self._times
+        times, version = self._times, connection.server_version
+        if hides_product(version) and (rows := (await connection.send(READ_VERSION.encode())).rows):
+            version = rows[0][0]
         settings = set_statement(
             idle_s=times.wait_timeout_s,
             row_lock_s=times.row_lock_s,
             metadata_lock_s=times.metadata_lock_s,
             only_reads=self._only_reads,
+            version=version,
         )
         await connection.send(settings.encode())
         if not connection.doubles_quotes:
@@ -166,6 +172,11 @@ _LOGIN: Final[Mapping[int | None, str]] = MappingProxyType(
         1049: "there is no such database",
     }
 )
+
+
+def no_socket(path: str, error: OSError) -> str:
+    """Return why a Unix socket cannot be used, and what to do."""
+    return f"{path}: {error.strerror or error}; check the socket in the DSN, and that MySQL is running"
 
 
 def explain(error: Exception, address: str) -> NotCommitted:

@@ -21,6 +21,27 @@ SQL_MODE: Final = (
 """The strict default of MySQL 8.4, plus NO_BACKSLASH_ESCAPES. With this mode, the event loop needs 0.7 ms instead of
 28 ms to write an event of 512 KiB into a statement."""
 
+COLLATION: Final = "utf8mb4_0900_bin"
+OCEANBASE_COLLATION: Final = "utf8mb4_bin"
+"""It ignores spaces at the end. The receiver's ids and names have none."""
+
+READ_VERSION: Final = "SELECT VERSION()"
+
+
+def hides_product(greeting: str) -> bool:
+    """Return whether the version in a server's greeting may be OceanBase's, which only `READ_VERSION` reveals."""
+    return greeting.startswith("5.")
+
+
+def is_oceanbase(version: str) -> bool:
+    """Return whether this is OceanBase's answer to `READ_VERSION`."""
+    return "OceanBase" in version
+
+
+def for_server(sql: str, version: str) -> str:
+    """Return a fixed text of ours with the collation that this server has."""
+    return sql.replace(COLLATION, OCEANBASE_COLLATION) if is_oceanbase(version) else sql
+
 
 class Setting(NamedTuple):
     """One session variable: its name, its value as SQL, and the effect of other values."""
@@ -45,7 +66,7 @@ SETTINGS: Final = (
     Setting("sql_auto_is_null", "0", "1 makes IS NULL find the row inserted last"),
     Setting("character_set_client", "'utf8mb4'", "a server can ignore the value from the login"),
     Setting("character_set_results", "'utf8mb4'", "the same, for results"),
-    Setting("collation_connection", "'utf8mb4_0900_bin'", "compares literals with each other; columns have their own"),
+    Setting("collation_connection", f"'{COLLATION}'", "compares literals with each other; columns have their own"),
     Setting("time_zone", "'+00:00'", "otherwise, NOW() and converted times are local"),
     Setting("max_sort_length", "1024", "ORDER BY only compares this many bytes of a text; the minimum is 4"),
     Setting("group_concat_max_len", "8388608", "cuts GROUP_CONCAT without an error"),
@@ -117,7 +138,9 @@ SET_BACK: Final = "SET " + ", ".join(
     f"SESSION {one.name} = {one.value}"
     for one in SETTINGS
     if one.name in {"sql_mode", "collation_connection", "time_zone", *_APPLICATION_CHOOSES}
-)
+).replace(f"'{COLLATION}'", f"IF(INSTR(VERSION(), 'OceanBase'), '{OCEANBASE_COLLATION}', '{COLLATION}')")
+
+_NOT_IN_OCEANBASE: Final = frozenset({"windowing_use_high_precision", "group_replication_consistency"})
 
 
 def settings(*, idle_s: int, row_lock_s: int, metadata_lock_s: int) -> tuple[Setting, ...]:
@@ -136,10 +159,19 @@ def settings(*, idle_s: int, row_lock_s: int, metadata_lock_s: int) -> tuple[Set
     )
 
 
-def set_statement(*, idle_s: int, row_lock_s: int, metadata_lock_s: int, only_reads: bool = False) -> str:
+def set_statement(
+    *, idle_s: int, row_lock_s: int, metadata_lock_s: int, only_reads: bool = False, version: str = ""
+) -> str:
     """Return the statement with which each connection begins."""
     chosen = settings(idle_s=idle_s, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s)
+    if is_oceanbase(version):
+        chosen = (
+            *(one for one in chosen if one.name not in _NOT_IN_OCEANBASE),
+            Setting("ob_trx_lock_timeout", str(row_lock_s * 10**6), "innodb_lock_wait_timeout has no effect"),
+            Setting("ob_query_timeout", str(3600 * 10**6), "the default is 10 s; the client has its own deadlines"),
+            Setting("ob_read_consistency", "'STRONG'", "WEAK reads old rows from a replica"),
+        )
     if only_reads:
         # If a variable is in the list twice, the later value counts.
         chosen += READING
-    return "SET " + ", ".join(f"SESSION {one.name} = {one.value}" for one in chosen)
+    return for_server("SET " + ", ".join(f"SESSION {one.name} = {one.value}" for one in chosen), version)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit.mysql.checks.server import Requirements, judge, read_facts
+from orbit.mysql.checks.server import Requirements, check_settings, explain
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 
@@ -17,12 +17,14 @@ class UnfitServer(Exception):
     """The MySQL server is too old, not MySQL, or can lose commits. The message lists the wrong settings."""
 
     def __init__(self, problems: list[Problem]) -> None:
-        super().__init__("the MySQL server cannot be used: " + "; ".join(str(problem) for problem in problems))
+        super().__init__("the MySQL server cannot be used: " + explain(problems))
 
 
 async def check_server(pool: LanePool) -> None:
     """Raise UnfitServer, or the errors of `LanePool.read` if the server does not answer. Safe to cancel."""
-    problems = judge(await pool.read(read_facts, budget_s=Limits().transaction_s), Requirements())
+    problems = await pool.read(
+        lambda tx: check_settings(tx, Requirements(platform=True)), budget_s=Limits().transaction_s
+    )
     if problems:
         raise UnfitServer(problems)
 

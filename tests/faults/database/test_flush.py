@@ -139,9 +139,9 @@ async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_s
                     break
             else:
                 pytest.fail("no row was seen before it was on disk")
-            with pytest.raises(DatabaseRefused, match=r"^log_bin is OFF, needed: ON$"):
+            with pytest.raises(DatabaseRefused, match=r"^log_bin is OFF, needed: ON"):
                 await check_at_start(receiver.lane())
-        with pytest.raises(UnfitServer, match=r"log_bin is OFF, needed: ON$"):
+        with pytest.raises(UnfitServer, match=r"log_bin is OFF, needed: ON .*skip-log-bin"):
             await check_server_of(accounts.run)
 
 
@@ -151,7 +151,7 @@ async def test_semi_synchronous_replication_must_wait_before_the_row_is_seen(own
         receiver.sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
         await check_at_start(receiver.lane())
         receiver.sql("SET GLOBAL rpl_semi_sync_source_wait_point = AFTER_COMMIT")
-        refusal = "rpl_semi_sync_source_wait_point is AFTER_COMMIT, needed: AFTER_SYNC$"
+        refusal = "rpl_semi_sync_source_wait_point is AFTER_COMMIT, needed: AFTER_SYNC"
         with pytest.raises(DatabaseRefused, match=refusal):
             await check_at_start(receiver.lane())
         with pytest.raises(UnfitServer, match=refusal):

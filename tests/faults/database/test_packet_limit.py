@@ -102,7 +102,7 @@ async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_
             before = set_limit(own_mysql, LOWERED)
             assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/resume", json={})).status_code == 200
             (refused, *_) = await process.logged(message("database refused"))
-            assert refused["reason"] == "max_allowed_packet is 32768, needed: at least 4194304"
+            assert refused["reason"].startswith("max_allowed_packet is 32768, needed: at least 4194304")
             (line, *_) = await process.logged(outcome("unavailable"))
             assert (line["kind"], line["paused"], line["errno"]) == ("configuration", True, 1153)
             # Nothing is taken a second time before the limit is what it must be.

@@ -104,7 +104,7 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
         receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2, sync_binlog = 0, max_allowed_packet = 1048576")
         with pytest.raises(DatabaseRefused) as raised:
             await check_at_start(receiver.lane())
-    assert str(raised.value) == (
+    assert "; ".join(map(str, raised.value.problems)) == (
         "innodb_flush_log_at_trx_commit is 2, needed: 1; sync_binlog is 0, needed: 1;"
         " max_allowed_packet is 1048576, needed: at least 4194304"
     )

@@ -15,6 +15,7 @@ WRONG = {
     "max_allowed_packet": "1024",
     "connection_memory_limit": "1024",
     "read_only": "ON",
+    "wsrep_on": "ON",
 }
 # Only explains the version.
 EXPLAINING = {"version_comment"}
@@ -24,4 +25,7 @@ def test_the_page_has_every_setting() -> None:
     section = (ROOT / "docs/receiver.md").read_text().split("## MySQL settings\n", 1)[1].split("\n#", 1)[0]
     rows = {name for row in re.findall(r"^\| (`.*?) \|", section, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}
     assert rows == set(JUDGED) - EXPLAINING
-    assert {problem.variable for problem in judge(WRONG, Requirements())} == rows - {"super_read_only"}
+    assert {problem.variable for problem in judge(WRONG, Requirements())} == rows - {
+        "super_read_only",
+        "enable_early_lock_release",
+    }

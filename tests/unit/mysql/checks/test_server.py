@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from orbit.mysql.checks.server import Requirements, ServerFacts, judge
+from orbit.mysql.checks.server import Requirements, ServerFacts, explain, judge, waive
 
 GOOD = {
     "version": "8.4.3",
@@ -115,6 +115,42 @@ def test_what_a_server_does_not_tell_is_refused_too() -> None:
     problems = _judged({})
     assert problems[0] == "version is absent, needed: MySQL 8.4 or newer"
     assert "log_bin is absent, needed: ON" in problems
+
+
+@pytest.mark.parametrize(
+    ("sign", "switch"),
+    [
+        ({"basedir": "/rdsdbbin/mysql-8.4.3.R1/"}, "--backup-retention-period"),
+        ({"basedir": "/rdsdbbin/oscar/", "aurora_version": "8.4.7"}, "binlog_format"),
+        ({"version": "8.4.3-google"}, "--enable-bin-log"),
+    ],
+)
+def test_a_hosted_server_gets_its_providers_switch(sign: dict[str, str], switch: str) -> None:
+    said = explain(judge(GOOD | sign | {"log_bin": "OFF", "sync_binlog": "0"}, Requirements()))
+    assert switch in said
+    assert "SET PERSIST" not in said
+
+
+def test_only_named_rules_that_cannot_know_are_waived(caplog: pytest.LogCaptureFixture) -> None:
+    wrong = {"sync_binlog": "0", "group_replication_start_on_boot": "OFF", "wsrep_on": "ON"}
+    problems = judge(GOOD | wrong, Requirements())
+    assert "ORBIT_MYSQL_WAIVE=wsrep_on" in explain(problems)
+    left = waive(problems, "wsrep_on, sync_binlog")
+    assert [one.variable for one in left] == ["sync_binlog", "group_replication_start_on_boot", "ORBIT_MYSQL_WAIVE"]
+    (warning,) = caplog.messages
+    assert "wsrep_on" in warning
+
+
+def test_oceanbase_has_its_own_rules_and_runs_no_platform() -> None:
+    facts = {
+        "version": "5.7.25-OceanBase_CE-v4.3.5.3",
+        "version_comment": "OceanBase_CE 4.3.5.3",
+        "read_only": "OFF",
+        "enable_early_lock_release": "False",
+    }
+    assert _judged(facts) == []
+    assert "FOR UPDATE OF" in _judged(facts, Requirements(platform=True))[0]
+    assert len(_judged(facts | {"version_comment": "OceanBase 3.1.4", "enable_early_lock_release": "True"})) == 2
 
 
 def test_a_reader_does_not_mind_a_read_only_server() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from orbit.mysql.checks.server import JUDGED, Problem
+from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
 from receiver.checks.advice import for_problem, for_subscription, for_variable, too_much
@@ -12,8 +12,7 @@ from receiver.checks.advice import for_problem, for_subscription, for_variable, 
 
 def test_every_setting_of_the_server_has_its_own_advice() -> None:
     tables = for_problem(Problem("receiver_inbox.event type", "json", "mediumtext"))
-    for name in set(JUDGED) - {"version_comment"}:
-        assert for_problem(Problem(name, "wrong", "right")) != tables, name
+    assert all(for_problem(problem) != tables for problem in judge({"max_allowed_packet": "1"}, Requirements()))
     assert for_problem(Problem("receiver_inbox", "absent", "a table")) == "run: receiver init"
 
 
