@@ -120,7 +120,8 @@ def hand_over(output: Path, make: Callable[[], dict[str, Any]]) -> None:
         try:
             # Create the file and reserve its space first, because a token that cannot be stored is lost.
             with _new_file(output) as file:
-                os.posix_fallocate(file, 0, _FILE_BYTES)
+                _write(file, " " * _FILE_BYTES)
+                os.lseek(file, 0, os.SEEK_SET)
                 _write(file, _text(make()) + "\n")
         except FileExistsError:
             fail(f"{output} already exists and is not overwritten", USAGE)

@@ -34,7 +34,10 @@ def files_for(connections: int) -> int:
     wanted = connections + OTHER_FILES
     if files != resource.RLIM_INFINITY and files < wanted:
         files = wanted if most == resource.RLIM_INFINITY else min(wanted, most)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files, most))
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (files, most))
+        except (ValueError, OSError):  # macOS has a further limit, below the hard one
+            files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files == resource.RLIM_INFINITY:
         return connections
     # With very few files, share them.

@@ -14,7 +14,7 @@ from typing import Any
 
 PREFIXES = {
     fcntl: "F_SETPIPE_SZ F_GETPIPE_SZ",
-    os: "pidfd_ waitid pipe2 fdatasync sched_getaffinity sched_setaffinity eventfd memfd_ O_TMPFILE O_PATH",
+    os: "pidfd_ waitid pipe2 posix_fa fdatasync sched_getaffinity sched_setaffinity eventfd memfd_ O_TMPFILE O_PATH",
     select: "epoll",
     signal: "SIGRT pidfd_ sigtimedwait sigwaitinfo",
     socket: "TCP_USER_TIMEOUT TCP_KEEPIDLE TCP_NOTSENT_LOWAT TCP_CORK TCP_QUICKACK SOCK_CLOEXEC SOCK_NONBLOCK",
