@@ -29,7 +29,8 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.network.loopback import is_loopback
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_id, parse_name
+from orbit.protocol.json.typed import typed_id
+from orbit.protocol.json.values import parse_name
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
@@ -141,7 +142,7 @@ def from_arguments(
             url=_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
             subscription_id=(
-                _subscription_id(variables) if subscription_id is None else parse_id(subscription_id, "subscription_id")
+                _subscription_id(variables) if subscription_id is None else typed_id(subscription_id, "subscription_id")
             ),
             consumer_name=(
                 _consumer_name(variables) if name is None else parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
@@ -226,6 +227,6 @@ def _consumer_name(variables: Mapping[str, str]) -> str:
 
 def _subscription_id(variables: Mapping[str, str]) -> str:
     try:
-        return parse_id(Environment(variables).text("ORBIT_SUBSCRIPTION_ID"), "id")
+        return typed_id(Environment(variables).text("ORBIT_SUBSCRIPTION_ID"), "id")
     except InvalidValue as error:
         raise SettingsError("ORBIT_SUBSCRIPTION_ID", error.reason) from None

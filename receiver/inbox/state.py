@@ -26,9 +26,9 @@ _READ: Final = Statement(_SELECT, _KEY)
 _LOCK: Final = Statement(f"{_SELECT} FOR UPDATE", _KEY)
 _INSERT: Final = (
     "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
-    " VALUES (%s, %s, %s, %s, UTC_TIMESTAMP(6)) ON DUPLICATE KEY UPDATE"
+    " VALUES (%s, %s, %s, %s, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
 )
-_WRITE: Final = Statement(f"{_INSERT} value = %s, updated_at = UTC_TIMESTAMP(6)", (*_KEY, "value", "value"))
+_WRITE: Final = Statement(f"{_INSERT} value = new.value, updated_at = new.updated_at", (*_KEY, "value"))
 _KEEP: Final = Statement(f"{_INSERT} value = receiver_state.value", (*_KEY, "value"))
 _PRIVILEGES: Final = Statement(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"

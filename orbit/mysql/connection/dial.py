@@ -131,7 +131,7 @@ class Dialer:
     async def _settle(self, connection: Connection) -> None:
         times, version = self._times, connection.server_version
         if hides_product(version) and (rows := (await connection.send(READ_VERSION.encode())).rows):
-            version = rows[0][0]
+            version = connection.server_version = rows[0][0]
         settings = set_statement(
             idle_s=times.wait_timeout_s,
             row_lock_s=times.row_lock_s,

@@ -76,7 +76,7 @@ def test_init_needs_the_database_alone() -> None:
         ("ORBIT_CREDENTIALS_FILE", ""),
         ("ORBIT_CREDENTIALS_FILE", "/nonexistent/credentials.json"),
         ("ORBIT_SUBSCRIPTION_ID", ""),
-        ("ORBIT_SUBSCRIPTION_ID", "B" * 32),
+        ("ORBIT_SUBSCRIPTION_ID", "g" * 32),
         ("ORBIT_SUBSCRIPTION_ID", "b" * 31),
         ("ORBIT_QUEUE_ID", "not-an-id"),
         ("ORBIT_TOKEN", "short"),
