@@ -1,0 +1,44 @@
+"""`make test-oceanbase`: install seekdb, and run the receiver's tests on it. The platform stays on MySQL.
+
+Arguments replace the choice of tests. Each test creates its tables, which takes seekdb a second, so not all are chosen.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.support.checkout import ROOT
+
+VERSION = "1.4.0.post1"
+
+_RECEIVER = "tests/integration/receiver"
+CHOSEN = {
+    "tests/faults/commit/test_store.py": "(not whose_ok_is_lost or 1) and not dark",
+    f"{_RECEIVER}/inbox/test_apply.py": "at_once or racers or conflict or older_version or 250_kib or rolls_everything",
+    f"{_RECEIVER}/inbox/test_prove_commit.py": "no_answer",
+    f"{_RECEIVER}/quarantine/test_rows.py": "refused_again or stays_discarded",
+    f"{_RECEIVER}/test_handler.py": "handled_once or rolls_back or others_hold or consumer_calls",
+    f"{_RECEIVER}/test_handler_sql.py": "with_sqlalchemy or lost_connection",
+    f"{_RECEIVER}/test_handler_failures.py": "keeps_no_locks",
+    f"{_RECEIVER}/test_demo.py": "every_printed_field",
+    f"{_RECEIVER}/commands/test_replay.py": "added_later",
+    f"{_RECEIVER}/commands/test_status.py": "it_asks",
+    f"{_RECEIVER}/commands/test_verify.py": "damage_is_named",
+}
+"""Files, each with an expression for pytest's -k."""
+
+
+def main() -> int:
+    folder = ROOT / ".cache" / f"seekdb-{VERSION}"
+    program = folder / "pylibseekdb/seekdb"
+    if not program.exists():
+        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade", "--target", folder]
+        subprocess.run([*install, f"pylibseekdb=={VERSION}"], check=True)
+    names = " or ".join(f"({path.rpartition('/')[2]} and ({words}))" for path, words in CHOSEN.items())
+    tests = sys.argv[1:] or [*CHOSEN, "-k", names]
+    return subprocess.call([sys.executable, "-m", "pytest", f"--seekdb={program}", *tests], cwd=ROOT)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
