@@ -71,7 +71,7 @@ async def entries(descriptor: int) -> AsyncIterator[list[Entry]]:
         data = await _read(descriptor)
         ended = not data
         held += text.feed(data, final=ended)
-        by_line = by_line or (not _DOCUMENT.match(held) and held.strip() not in (b"", b"{"))
+        by_line = by_line or (not _DOCUMENT.match(held) and bytes(held).strip() not in (b"", b"{"))
         if by_line:
             if some := [*lines.feed(bytes(held)), *(lines.end() if ended else ())]:
                 yield [Entry(*one) for one in some]

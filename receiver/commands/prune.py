@@ -83,12 +83,6 @@ async def _prune(
         horizon = await read_horizon(client)
     async with Reader(dsn) as reader:
         length = await reader.size()
-    if not dry_run:
-        lane = Lane(dsn, name="receiver-prune-check")
-        try:
-            await check_again(lane)
-        finally:
-            await lane.close()
     with progress("pruning", length) as shown:
         async with Pruner(dsn, **scope(settings), progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending
@@ -97,9 +91,19 @@ async def _prune(
             if not await pruner.has_events():
                 whose = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
                 say(f"the database in {variable} has no events for {whose}; check that it is the right one")
+            if not dry_run:
+                await _check(dsn)
             if whole_tasks:
                 return await pruner.tasks(before, dry_run=dry_run)
             return await pruner.results(before, without=horizon.given, dry_run=dry_run)
+
+
+async def _check(dsn: DSN) -> None:
+    lane = Lane(dsn, name="receiver-prune-check")
+    try:
+        await check_again(lane)
+    finally:
+        await lane.close()
 
 
 def _explain(before: datetime, limit: datetime | None) -> None:
