@@ -14,8 +14,8 @@ VERSION = "1.4.0.post1"
 
 _RECEIVER = "tests/integration/receiver"
 CHOSEN = {
-    "tests/faults/commit/test_store.py": "(not whose_ok_is_lost or 1) and not dark",
-    f"{_RECEIVER}/inbox/test_apply.py": "at_once or racers or conflict or older_version or 250_kib or rolls_everything",
+    "tests/faults/commit/test_store.py": "RST-0 or under_eight or never_reached or is_held or held_longer",
+    f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
     f"{_RECEIVER}/inbox/test_prove_commit.py": "no_answer",
     f"{_RECEIVER}/quarantine/test_rows.py": "refused_again or stays_discarded",
     f"{_RECEIVER}/test_handler.py": "handled_once or rolls_back or others_hold or consumer_calls",
