@@ -53,6 +53,8 @@ class Proxied:
 
     def __init__(self, receiver: Bench, proxy: MySQLProxy, times: LaneTimes) -> None:
         self.proxy = proxy
+        # Settings, insert and upsert. OceanBase is first asked for its version.
+        self._before_commit = 4 if "OceanBase" in receiver.sql("SELECT VERSION() AS v")[0]["v"] else 3
         self.dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
         self.store = receiver.store(dsn=self.dsn, times=times)
 
@@ -71,9 +73,7 @@ class Proxied:
         """The journal of that connection has nothing after its COMMIT, which a dark link does not even show."""
         number = self.proxy.connection_of(thread_id)
         commands = [entry.point for entry in self.proxy.journal.at(Point.COMMAND, Point.COMMIT, connection=number)]
-        settings, insert, upsert = commands[:3]
-        assert {settings, insert, upsert} == {Point.COMMAND}
-        assert commands[3:] == ([] if self.proxy.dark else [Point.COMMIT])
+        assert commands == [Point.COMMAND] * self._before_commit + ([] if self.proxy.dark else [Point.COMMIT])
 
 
 @asynccontextmanager

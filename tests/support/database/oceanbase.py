@@ -22,6 +22,7 @@ CHOSEN = {
     f"{_RECEIVER}/test_handler_sql.py": "with_sqlalchemy or lost_connection",
     f"{_RECEIVER}/test_handler_failures.py": "keeps_no_locks",
     f"{_RECEIVER}/test_demo.py": "every_printed_field",
+    f"{_RECEIVER}/check_oceanbase.py": "test",
     f"{_RECEIVER}/commands/test_replay.py": "added_later",
     f"{_RECEIVER}/commands/test_status.py": "it_asks",
     f"{_RECEIVER}/commands/test_verify.py": "damage_is_named",
