@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.checks.server import Problem, Requirements, judge, read_facts
+from orbit.mysql.checks.server import Problem, Requirements, check_settings, explain
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
@@ -59,7 +59,7 @@ class DatabaseRefused(Exception):
         self.problems = problems
 
     def __str__(self) -> str:
-        return "; ".join(str(problem) for problem in self.problems)
+        return explain(self.problems)
 
 
 async def check_at_start(lane: Lane) -> None:
@@ -136,7 +136,7 @@ async def check_again(lane: Lane) -> None:
 
 async def look(transaction: Transaction) -> tuple[list[Problem], Differences]:
     """Return the wrong settings of the server, and the differences of the tables."""
-    settings = judge(await read_facts(transaction), Requirements())
+    settings = await check_settings(transaction, Requirements())
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES))
 
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, TypeVar
 from orbit.mysql.connection.dial import Dialer
 from orbit.mysql.connection.driver import Connection, errno_of
 from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
     BUDGET_SPENT,
     CommitUnconfirmed,
@@ -283,7 +284,8 @@ class Lane:
         if connection is None or connection.lost:
             self._drop()
             raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "the connection was lost before COMMIT")
-        if not connection.in_transaction:
+        # OceanBase only opens a transaction with the first row that it locks.
+        if not connection.in_transaction and (transaction.changed or not is_oceanbase(connection.server_version)):
             self._drop()
             raise NotCommitted(None, Kind.DEFECT, Stage.WORKING, "no transaction was open at COMMIT")
         if now >= deadline:

@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 _FORM: Final = re.compile(
-    r"mysql://(?P<user>(?:[^/?#]*@)?)(?P<hosts>[^/?#@]+)(?P<path>/[^?#]*)?(?P<query>\?[^#]*)?", re.ASCII
+    r"mysql(?:\+\w+)?://(?P<user>(?:[^/?#]*@)?)(?P<hosts>[^/?#@]+)(?P<path>/[^?#]*)?(?P<query>\?[^#]*)?", re.ASCII
 )
 _HOST: Final = re.compile(r"(?P<name>\[[^\]]+\]|[^\[\]:]+)(?::(?P<port>[0-9]{1,5}))?")
 _DEFAULT_PORT: Final = 3306
