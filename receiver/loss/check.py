@@ -34,7 +34,7 @@ CALL_S: Final = 10.0
 
 _NAMES: Final = ("event_ids", "consumer_name", "queue_id")
 _JOINED: Final = (
-    "FROM JSON_TABLE(%s, '$[*]' COLUMNS (id VARCHAR(32) CHARACTER SET ascii PATH '$')) AS given"
+    "FROM JSON_TABLE(%s, '$[*]' COLUMNS (id VARCHAR(32) CHARACTER SET utf8mb4 PATH '$')) AS given"
     " LEFT JOIN receiver_inbox FORCE INDEX (PRIMARY) ON consumer_name = %s AND queue_id = %s AND event_id = given.id"
 )
 _STORED: Final = Statement(f"SELECT COUNT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) {_JOINED}", _NAMES)
