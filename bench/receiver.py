@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from bench.harness.agent import ROOT, AgentFailed
 from bench.harness.peer import wait_until
-from orbit.protocol.http.tasks import CreateSubscription, EventType
 from orbit.protocol.json.values import new_id
 from orbit.sandbox.processes.child import end, spawn, tail
+from receiver.settings import DEFAULT_NAME
 
 if TYPE_CHECKING:
-    import subprocess
     from collections.abc import Iterator
     from pathlib import Path
 
@@ -46,8 +49,8 @@ class _Process:
         """Return the tasks whose events were committed since the last call, with the wall clock times."""
         # The last line may be incomplete. It is read again from its start.
         while (line := self._log.readline()).endswith(b"\n"):
-            record = json.loads(line)
-            if record["message"] == "event applied":
+            record = msgspec.json.decode(line)
+            if record["message"] in {"event applied", "event stale", "event duplicate"}:
                 yield record["task_id"], datetime.fromisoformat(record["timestamp"]).timestamp()
         self._log.seek(-len(line), os.SEEK_CUR)
         if self.process.poll() is not None:
@@ -60,12 +63,13 @@ class _Process:
 
 
 class Receiver:
-    """One or more running receivers that share a subscription to cancellations.
+    """One or more running receivers that share a subscription.
 
     `committed` has the wall clock time of each commit, by task.
     """
 
-    def __init__(self, orbit: Orbit, producer: Agent, subscription_id: str) -> None:
+    def __init__(self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str]) -> None:
+        self._environ = environ
         self._orbit = orbit
         self._producer = producer
         self._subscription_id = subscription_id
@@ -79,7 +83,7 @@ class Receiver:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
                 [sys.executable, "-c", START, "consume"],
-                environ=self._orbit.environ | {"ORBIT_SUBSCRIPTION_ID": self._subscription_id},
+                environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self._subscription_id},
                 folder=ROOT,
                 stderr=log,
             )
@@ -100,7 +104,7 @@ class Receiver:
         """Resume the subscription, so that the waiting events are delivered."""
         self._orbit.call(lambda client: client.resume_subscription(self._subscription_id))
 
-    def gather(self, count: int) -> None:
+    def gather(self, count: int, result_bytes: int = 0) -> None:
         """Pause, and create a backlog of this number of events.
 
         The platform creates one event for a cancelled task. MySQL copies it with new ids in the
@@ -114,8 +118,32 @@ class Receiver:
             " WHERE subscription_id = %s ORDER BY delivery_no DESC LIMIT 1",
             self._subscription_id,
         )
+        if result_bytes:
+            self._orbit.sql(
+                "UPDATE events SET event = REPLACE(event, %s, %s) WHERE event_id = %s",
+                '"state":',
+                f'"result":"{"x" * (result_bytes - 2)}","state":',
+                made[0],
+            )
         for first in range(1, count, COPIES):
             self._copy(min(COPIES, count - first), *made)
+
+    def disturb(self, every: int) -> None:
+        """Of so many waiting events, make one a duplicate and one stale."""
+        for rest, table, values in (
+            (0, "receiver_inbox (consumer_name, queue_id, event_id, event, event_sha256, applied, accepted_at)",
+             "event_id, event, SHA2(event, 256), 1, NOW()"),
+            (1, "receiver_task_views", "task_id, 99, delivery_id, 'CANCELLED', NULL, 1, NOW(), NOW()"),
+        ):  # fmt: skip
+            self._orbit.sql(
+                f"INSERT INTO {self._orbit.sandbox.receiver_dsn.database}.{table} SELECT %s, queue_id, {values}"
+                " FROM deliveries JOIN events USING (event_id)"
+                " WHERE subscription_id = %s AND state = 'PENDING' AND MOD(delivery_no, %s) = %s",
+                self._environ.get("RECEIVER_NAME", DEFAULT_NAME),
+                self._subscription_id,
+                every,
+                rest,
+            )
 
     def until_committed(self, count: int) -> None:
         """Wait until this number of events, counted from the start, is committed."""
@@ -162,16 +190,15 @@ class Receiver:
 
 
 @contextmanager
-def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1) -> Iterator[Receiver]:
-    """Run this number of `receiver consume` processes with a new subscription until the context ends. `producer` is
-    Orbit's."""
-    subscription = orbit.call(
-        lambda client: client.create_subscription(
-            new_id(),
-            CreateSubscription(queue_id=client.credentials.queue_id, event_types=[EventType("task.cancelled")]),
-        )
-    )
-    receiver = Receiver(orbit, producer, subscription.subscription_id)
+def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settings: str) -> Iterator[Receiver]:
+    """Run `receiver init --subscribe`, and so many `receiver consume` until the context ends. `producer` is Orbit's."""
+    environ = orbit.environ | settings
+    command = [sys.executable, "-c", START, "init", "--subscribe"]
+    said = subprocess.run(command, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    (subscription_id,) = set(re.findall("[0-9a-f]{32}", said))
+    # Older commits chose a window that held them back. They are compared at their best.
+    orbit.sql("UPDATE subscriptions SET window_size = 256 WHERE window_size = 64")
+    receiver = Receiver(orbit, producer, subscription_id, environ)
     with ExitStack() as stack:
         stack.callback(receiver.end)
         for _ in range(processes):

@@ -12,15 +12,16 @@ import random
 import time
 from typing import Final
 
+from orbit.protocol.events.event import Event
 from orbit.runtime.logs import get_logger
 from receiver.inbox.outcome import REPAIR_HANDLER
-from receiver.inbox.policy import probe_delay
+from receiver.inbox.policy import IN_HAND_BYTES, IN_HAND_HANDLED, probe_delay
 
 FAILURES: Final = 3
 REMEMBERED: Final = 2000
 """Twice the largest window of a subscription."""
-HELD: Final = 60
-"""With so many held events, the consumer has hardly any room for others. So further ones lose their first attempt."""
+HELD: Final = 0.75
+"""If held events take this share of the consumer's room, further ones lose their first attempt."""
 QUIET_S: Final = 90.0
 """After so long without a failure, other receivers have got the failed events, and there is nothing to report."""
 
@@ -33,7 +34,7 @@ class Breaker:
     def __init__(self) -> None:
         self._failures: dict[str, int] = {}  # by event
         self._in_a_row = 0
-        self._held = 0
+        self._held = 0.0
         self._cause = ""
         self._failed_at = 0.0
         self._works = asyncio.Event()
@@ -72,14 +73,15 @@ class Breaker:
         """Whether a delivery that has just failed keeps this attempt."""
         return self._in_a_row >= FAILURES and (attempt > 1 or self._held < HELD)
 
-    async def hold(self, event_id: str, *, at_most_s: float, draining: asyncio.Event) -> None:
+    async def hold(self, event: Event, *, at_most_s: float, draining: asyncio.Event) -> None:
         """Wait until it is worth trying a failed event again, longer after each failure. Safe to cancel."""
-        delay_s = probe_delay(self._failures[event_id] - 1, jitter=random.random())  # noqa: S311 - spreads retries
+        delay_s = probe_delay(self._failures[event.event_id] - 1, jitter=random.random())  # noqa: S311 - spreads retries
         waits = [asyncio.create_task(one.wait(), name="receiver-hold") for one in (self._works, draining)]
-        self._held += 1
+        share = max(1 / IN_HAND_HANDLED, len(event.text.encode()) / IN_HAND_BYTES)
+        self._held += share
         try:
             await asyncio.wait(waits, timeout=min(delay_s, at_most_s), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            self._held -= 1
+            self._held -= share
             for one in waits:
                 one.cancel()

@@ -15,12 +15,14 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
+from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.binding import admit, bind, check_binding
 from receiver.deliveries import Receiver
 from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Outcome
+from receiver.inbox.policy import IN_HAND, IN_HAND_BYTES, IN_HAND_HANDLED
 from receiver.inbox.store import Store
 from receiver.loss.check import LossCheck
 from receiver.loss.watch import LossWatch
@@ -47,9 +49,6 @@ if TYPE_CHECKING:
 
 TRANSACTIONS: Final = 4
 """So many transactions run at once."""
-CONCURRENCY: Final = 64
-"""So many events are in hand: in a transaction, or waiting to go together into the next one."""
-PREFETCH: Final = 64
 DRAIN_S: Final = 10.0
 CLOSE_S: Final = 2.0
 """Time at the end of the drain for closing the connections. A WebSocket whose other side hangs needs 1 s of it."""
@@ -95,14 +94,19 @@ async def consume(
         outage = Outage()
         keeper = await stack.enter_async_context(keeping(settings.dsn, lanes.hosts, **scope(settings)))
         receiver = Receiver(
-            store, draining=shutdown.drain, outage=outage, keep=keeper.keep, name=settings.consumer_name
+            store,
+            draining=shutdown.drain,
+            outage=outage,
+            keep=keeper.keep,
+            name=settings.consumer_name,
+            subscription_id=settings.subscription_id,
         )
         consumer = EventConsumer(
             client,
             settings.subscription_id,
-            receiver,
-            concurrency=CONCURRENCY,
-            prefetch=PREFETCH,
+            SetHandler(receiver, IN_HAND, IN_HAND_BYTES),
+            concurrency=IN_HAND_HANDLED if store.has_handler else IN_HAND,
+            prefetch=0,
             renew_s=0,  # a transaction is much shorter than a lease, and `policy` keeps all tries within it
             on_invalid=receiver.invalid,
         )

@@ -1,4 +1,4 @@
-"""What happens to each delivery: store its event, report the outcome, and let the SDK acknowledge it after COMMIT."""
+"""What happens to a set of deliveries: store the events, report each outcome, and acknowledge after COMMIT."""
 
 from __future__ import annotations
 
@@ -9,24 +9,26 @@ from typing import TYPE_CHECKING, Final
 from orbit import tracing
 from orbit.mysql.errors import unconfirmed_behind
 from orbit.runtime import lease_clock
-from orbit.runtime.logs import get_logger
+from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import Unavailable
 from orbit.sdk.events.handling import Postponed
 from orbit.sdk.usercode.exceptions import details
-from receiver.inbox.outcome import REPAIR_HANDLER, EventConflict, EventRefused, HandlerFailed, Outcome
-from receiver.inbox.pacing import NoTurn
+from receiver.inbox.groups import NoTurn
+from receiver.inbox.outcome import REPAIR_HANDLER, Applied, EventConflict, EventRefused, HandlerFailed, Outcome
 from receiver.inbox.policy import longest_wait
 from receiver.inbox.schema import receiver_inbox
-from receiver.inbox.settle import Undecided, settle
+from receiver.inbox.settle import Settling, Undecided, facts_of
 from receiver.settings import DEFAULT_NAME
 from receiver.tally import Tally
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
     from orbit.protocol.events.event import Event
     from orbit.sdk import Delivery, InvalidDelivery
-    from receiver.inbox.outcome import Applied
-    from receiver.inbox.store import Store
+    from orbit.sdk.events.handling import End
+    from receiver.inbox.store import Store, Verdict
     from receiver.outage import Outage
     from receiver.quarantine.keeper import Keep
 
@@ -34,9 +36,9 @@ _log: Final = get_logger(__name__)
 
 
 class Receiver:
-    """The handler for deliveries. Any number of them can run at once. `tally` has what it did.
+    """The handler for sets of deliveries. Any number of them can run at once. `tally` has what it did.
 
-    If the database cannot be used, or COMMITs stay unconfirmed, the handler starts an `outage` before it raises. `keep`
+    If the database cannot be used, or COMMITs stay unconfirmed, the handler starts an `outage`. `keep`
     is called for each event that was not stored, so that it gets into the quarantine if it belongs there.
     """
 
@@ -48,7 +50,9 @@ class Receiver:
         outage: Outage,
         keep: Keep = lambda *_: None,
         name: str = DEFAULT_NAME,
+        subscription_id: str = "",
     ) -> None:
+        self._subscription_id = subscription_id
         self._store = store
         self._name = name
         self._draining = draining
@@ -56,72 +60,94 @@ class Receiver:
         self._keep = keep
         self.tally = Tally()
 
-    async def __call__(self, delivery: Delivery) -> None:
-        """Store the event. When this returns, the SDK acknowledges it.
+    async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
+        """Store the events. Each ends by itself: committed, or with EventRefused, Undecided, Unavailable or Postponed.
 
-        Raises EventRefused, Undecided, Unavailable and Postponed.
-        Safe to cancel: if a COMMIT was in progress, the event is reported as unconfirmed.
+        Safe to cancel: if a COMMIT was in progress, the open events are reported as unconfirmed.
         """
-        begun = time.monotonic()
+        begun, undecided, spans = time.monotonic(), dict(enumerate(deliveries)), self._spans(deliveries)
+
+        def decided(positions: list[int], verdict: Verdict) -> None:
+            those = [undecided.pop(one) for one in positions]
+            for one in positions if spans else ():
+                _end_spans(*spans[one], verdict)
+            if isinstance(verdict, Applied):
+                self._stored(those, verdict, begun)
+                end(those, None)
+            elif isinstance(verdict, EventRefused):
+                for delivery in those:
+                    refusals.create_task(self._refused(delivery, verdict, end), name="receiver-refusal")
+            else:
+                for delivery in those:
+                    end([delivery], self._undecided(delivery, verdict) if isinstance(verdict, Undecided) else verdict)
+
         try:
-            applied = await self._settle(delivery)
-        except EventRefused as error:
-            self.tally.settled(delivery.event.event_id)
-            self._report_refusal(delivery, error)
-            self._keep(delivery.delivery_id, delivery.event, error.outcome, error)
-            if isinstance(error, HandlerFailed):
-                await self._spare(delivery, error)
-            self._note_attempt(delivery)
-            raise
-        except Undecided as error:
-            if isinstance(error.failure, NoTurn) and not error.started:
-                _log.debug("event postponed", event_id=delivery.event.event_id)
-                raise Postponed from None
-            if error.started:
-                self._note_attempt(delivery)
-            self._report_undecided(delivery, error)
-            self._keep(delivery.delivery_id, delivery.event, error.outcome, error.failure)
-            if error.pause:
-                self._outage.begin(error.failure)
-            elif error.started:
-                raise
-            raise Unavailable(started=error.started) from None
-        except asyncio.CancelledError as error:
-            in_doubt = unconfirmed_behind(error) is not None
-            self._report(Outcome.UNCONFIRMED if in_doubt else Outcome.UNAVAILABLE, delivery, reason="cancelled")
-            raise
-        self._outage.stored()
-        self._outage.breaker.stored(delivery.event.event_id, handled=applied.applied and not applied.duplicate)
-        self.tally.stored(delivery.event, applied, begun)
-        self._report(applied.outcome, delivery)
-
-    async def _spare(self, delivery: Delivery, error: HandlerFailed) -> None:
-        """If the handler is broken for all events, wait and raise Postponed."""
-        breaker, event_id = self._outage.breaker, delivery.event.event_id
-        breaker.failed(event_id, error.cause)
-        if breaker.spares(delivery.attempt):
-            at_most_s = longest_wait(delivery.deadline - time.monotonic())
-            await breaker.hold(event_id, at_most_s=at_most_s, draining=self._draining)
-            raise Postponed from None
-
-    async def _settle(self, delivery: Delivery) -> Applied:
-        with tracing.storage(delivery.event, table=receiver_inbox.name, consumer_name=self._name) as span:
-            try:
-                applied = await settle(
+            async with asyncio.TaskGroup() as refusals:
+                await Settling(
                     self._store,
-                    delivery.event,
-                    lease_until=lease_clock.from_monotonic(delivery.deadline),
+                    [one.event for one in deliveries],
+                    decided,
+                    lease_until=lease_clock.from_monotonic(min(one.deadline for one in deliveries)),
                     draining=self._draining,
-                    doubted=lambda failure: self._doubt(delivery.event, failure),
+                    doubted=self._doubt,
                     away=lambda: self._outage.lasts,
-                )
-            except Undecided as error:
-                if span is not None and error.failure.errno is not None:
-                    span.note({"db.response.status_code": str(error.failure.errno)})
-                raise
-            if span is not None:
-                span.note({"receiver.outcome": str(applied.outcome)})
-            return applied
+                ).run()
+        except asyncio.CancelledError as error:
+            outcome = Outcome.UNAVAILABLE if unconfirmed_behind(error) is None else Outcome.UNCONFIRMED
+            for position, delivery in undecided.items():
+                self._report(outcome, delivery, reason="cancelled")
+                if spans:
+                    _end_spans(*spans[position], error)
+            raise
+
+    def _spans(self, deliveries: Sequence[Delivery]) -> list[tuple[tracing.Span, tracing.Span]]:
+        spans = []
+        for one in deliveries:
+            if not isinstance(span := tracing.delivery(one.event, self._subscription_id, one.trace), tracing.Span):
+                return []
+            with span.resumed():
+                storage = tracing.storage(one.event, table=receiver_inbox.name, consumer_name=self._name)
+            assert isinstance(storage, tracing.Span)
+            spans.append((span, storage))
+        return spans
+
+    def _stored(self, deliveries: Sequence[Delivery], applied: Applied, begun: float) -> None:
+        self._outage.stored()
+        for one in deliveries:
+            self._outage.breaker.stored(one.event.event_id, handled=applied.applied and not applied.duplicate)
+            self.tally.stored(one.event, applied, begun)
+        self._report(applied.outcome, *deliveries)
+
+    async def _refused(self, delivery: Delivery, error: EventRefused, end: End) -> None:
+        """Report a refusal. If the handler is broken for all events, wait and give the delivery back."""
+        breaker, event = self._outage.breaker, delivery.event
+        self.tally.settled(event.event_id)
+        self._report_refusal(delivery, error)
+        self._keep(delivery.delivery_id, event, error.outcome, error)
+        if isinstance(error, HandlerFailed):
+            breaker.failed(event.event_id, error.cause)
+            if breaker.spares(delivery.attempt):
+                at_most_s = longest_wait(delivery.deadline - time.monotonic())
+                await breaker.hold(event, at_most_s=at_most_s, draining=self._draining)
+                end([delivery], Postponed())
+                return
+        self._note_attempt(delivery)
+        end([delivery], error)
+
+    def _undecided(self, delivery: Delivery, error: Undecided) -> Exception:
+        """Report an event that is not tried again in this lease. Return what its delivery ends with."""
+        if isinstance(error.failure, NoTurn) and not error.started:
+            _log.debug("event postponed", event_id=delivery.event.event_id)
+            return Postponed()
+        if error.started:
+            self._note_attempt(delivery)
+        self._report_undecided(delivery, error)
+        self._keep(delivery.delivery_id, delivery.event, error.outcome, error.failure)
+        if error.pause:
+            self._outage.begin(error.failure)
+        elif error.started:
+            return error
+        return Unavailable(started=error.started)
 
     def invalid(self, delivery: InvalidDelivery) -> None:
         """Log a delivery with an invalid event."""
@@ -138,9 +164,10 @@ class Receiver:
         )
         self._keep(delivery.delivery_id, delivery.text, Outcome.INVALID, delivery.error)
 
-    def _doubt(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
-        self._outage.doubt(event, failure)
-        self.tally.doubt(event.event_id)
+    def _doubt(self, events: Sequence[Event], failure: CommitUnconfirmed | NotCommitted) -> None:
+        self._outage.doubt(events[0], failure)
+        for event in events:
+            self.tally.doubt(event.event_id)
 
     def _note_attempt(self, delivery: Delivery | InvalidDelivery) -> None:
         """Count an event that was not stored by how often the platform will deliver it again."""
@@ -171,27 +198,34 @@ class Receiver:
             error.outcome,
             delivery,
             quiet=known and delivery.attempt < delivery.attempt_budget,
-            failure=type(failure).__name__,
-            errno=failure.errno,
-            kind=str(failure.kind),
-            reason=failure.reason or None,
+            **facts_of(failure),
             paused=error.pause,
         )
 
-    def _report(
-        self, outcome: Outcome, delivery: Delivery, *, quiet: bool = False, **facts: str | int | bool | None
-    ) -> None:
-        """Log one line for this event, and count it. With `quiet`, the line is only for the level DEBUG."""
-        self.tally.count(outcome)
-        write = _log.debug if quiet else _log.info
+    def _report(self, outcome: Outcome, *deliveries: Delivery, quiet: bool = False, **facts: str | int | None) -> None:
+        """Log one line for each event, and count it. With `quiet`, the line is only for the level DEBUG."""
+        self.tally.count(outcome, len(deliveries))
+        word, level = str(outcome), "debug" if quiet else "info"
         if not outcome.acknowledged and not quiet:
-            write = _log.warning if outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE} else _log.error
-        write(
-            f"event {outcome}",
-            outcome=str(outcome),
-            event_id=delivery.event.event_id,
-            task_id=delivery.event.task_id,
-            task_version=delivery.event.task_version,
-            delivery_attempt=delivery.attempt,
-            **facts,
-        )
+            level = "warning" if outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE} else "error"
+        rows = [
+            {
+                "outcome": word,
+                "event_id": one.event.event_id,
+                "task_id": one.event.task_id,
+                "task_version": one.event.task_version,
+                "delivery_attempt": one.attempt,
+                **facts,
+            }
+            for one in deliveries
+        ]
+        log_each(__name__, level, f"event {outcome}", rows)
+
+
+def _end_spans(delivery: tracing.Span, storage: tracing.Span, verdict: Applied | BaseException) -> None:
+    if isinstance(verdict, Applied):
+        storage.note({"receiver.outcome": str(verdict.outcome)})
+    elif isinstance(verdict, Undecided) and verdict.failure.errno is not None:
+        storage.note({"db.response.status_code": str(verdict.failure.errno)})
+    for span in (storage, delivery):
+        span.end(None if isinstance(verdict, Applied) else type(verdict).__name__)

@@ -10,6 +10,7 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -27,12 +28,11 @@ from orbit.sdk.http.waiting import patiently
 from receiver.binding import admit
 from receiver.handler import call_handler
 from receiver.inbox import state
-from receiver.inbox.groups import GroupedStore
-from receiver.inbox.outcome import EventRefused, Outcome
-from receiver.inbox.pacing import NoTurn
+from receiver.inbox.groups import GroupedStore, NoTurn
+from receiver.inbox.outcome import Applied, EventRefused, Outcome
 from receiver.inbox.policy import CALL_S
-from receiver.inbox.settle import Undecided, settle
-from receiver.inbox.store import Store
+from receiver.inbox.settle import Settling, Undecided
+from receiver.inbox.store import Store, Verdict
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull, State
 from receiver.upkeep.pruned import pruned_until
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 TRANSACTIONS: Final = 4
-IN_HAND: Final = 256
 FIRST_READ: Final = 64
 PATIENCE_S: Final = 30.0
 """So long one request or one event is tried again."""
@@ -235,33 +234,37 @@ class Replay:
                 events.append((entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, text, Outcome.INVALID, error)
-        chains = _chains(events)
+        for wave in zip_longest(*_chains(events)):
+            left = [one for one in wave if one is not None]
+            while left:
+                left = await self._store_set(left)
 
-        async def work() -> None:
-            for chain in chains:
-                for entry, event in chain:
-                    while not await self._settled(entry, event):
-                        pass
-
-        await _together(work() for _ in range(min(IN_HAND, len(events))))
-
-    async def _settled(self, entry: ReplayEntry, event: Event) -> bool:
-        """Store or refuse an event. Return false if it only waited behind others."""
-        try:
-            done = await settle(self._store, event, lease_until=lease_clock.now() + PATIENCE_S, draining=self._never)
-        except EventRefused as error:
-            await self._refuse(entry, event, error.outcome, error)
-        except Undecided as error:
-            if isinstance(error.failure, NoTurn) and error.failure.stage is Stage.OPENING:  # not a lock that stays
-                return False
-            if error.outcome is not Outcome.INVALID:
-                raise error.failure from None
-            await self._refuse(entry, event, error.outcome, error.failure)
-        else:
-            self.counts.duplicate += done.duplicate
-            self.counts.applied += done.outcome is Outcome.APPLIED
-            self.counts.stale += done.outcome is Outcome.STALE
-        return True
+    async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+        """Store or refuse events. Return those that only waited behind others."""
+        verdicts: dict[int, Verdict] = {}
+        await Settling(
+            self._store,
+            [event for _, event in events],
+            lambda positions, verdict: verdicts.update(dict.fromkeys(positions, verdict)),
+            lease_until=lease_clock.now() + PATIENCE_S,
+            draining=self._never,
+        ).run()
+        left = []
+        for position, verdict in verdicts.items():
+            match verdict:
+                case Applied(outcome=outcome):
+                    self.counts.duplicate += outcome is Outcome.DUPLICATE
+                    self.counts.applied += outcome is Outcome.APPLIED
+                    self.counts.stale += outcome is Outcome.STALE
+                case EventRefused():
+                    await self._refuse(*events[position], verdict.outcome, verdict)
+                case Undecided(failure=NoTurn(stage=Stage.OPENING)):  # not a lock that stays
+                    left.append(events[position])
+                case Undecided(outcome=Outcome.INVALID):
+                    await self._refuse(*events[position], verdict.outcome, verdict.failure)
+                case _:
+                    raise verdict.failure if isinstance(verdict, Undecided) else verdict
+        return left
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
         refused = Refused.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)

@@ -23,7 +23,7 @@ async def subscribe(settings: Settings) -> Subscription:
     wanted = CreateSubscription(
         queue_id=queue_id,
         event_types=[one for one in EventType if one.value in RESULT_EVENT_TYPES],
-        window=64,
+        window=1000,
         attempt_budget=10,
     )
     async with OrbitClient(settings.url, settings.credentials) as client:

@@ -99,14 +99,14 @@ class Tally:
         self.attempts_left = Distribution(ATTEMPTS)
         self._in_doubt: dict[str, float] = {}
 
-    def count(self, outcome: Outcome) -> None:
-        """Count an event."""
+    def count(self, outcome: Outcome, events: int = 1) -> None:
+        """Count events."""
         now = time.monotonic()
         if now >= self._period_until:
             for periods in (self.quarter, self.day):
                 periods.begin(now, self.totals)
             self._period_until = (now // PERIOD_S + 1) * PERIOD_S
-        self.outcomes[outcome] += 1
+        self.outcomes[outcome] += events
 
     @property
     def totals(self) -> Totals:

@@ -56,10 +56,22 @@ class Receiver:
             except NothingThere:
                 continue
             if at_once > 1:
-                await asyncio.gather(*(self._handle(store, message) for message in messages))
+                await self._handle_set(store, messages)
             else:
                 for message in messages:
                     await self._handle(store, message)
+
+    async def _handle_set(self, store: Store, messages: Sequence[Any]) -> None:
+        events = [Event.parse(message.data) for message in messages]
+
+        def decided(positions: list[int], verdict: object) -> None:
+            if isinstance(verdict, Exception):
+                raise verdict
+            self._committed.update(dict.fromkeys((events[one].task_id for one in positions), time.time()))
+
+        await store.apply_set(events, decided)
+        for message in messages:
+            await message.ack()
 
     async def _handle(self, store: Store, message: Any) -> None:
         event = Event.parse(message.data)
@@ -96,7 +108,7 @@ async def main() -> None:
             pool = LanePool(dsn, CONNECTIONS, name="bench")
             store = GroupedStore(pool, **names)
             try:
-                return await receiver.receive([store] * CONNECTIONS, 64, count)
+                return await receiver.receive([store] * CONNECTIONS, 256, count)
             finally:
                 await store.close(5)
                 await pool.close()

@@ -23,23 +23,24 @@ def measure(run: Run) -> None:
         orbit.agent("producer") as producer,
         running_receiver(orbit, producer) as receiver,
     ):
-        first = _receive(orbit, receiver, max(50, share // 10))
+        first = receive(orbit, receiver, max(50, share // 10))
         run.compare(
             f"after each {share} events",
-            Side("then", lambda: _receive(orbit, receiver, share)),
+            Side("then", lambda: receive(orbit, receiver, share)),
             Side("after the first ones", lambda: first),
         )
 
 
-def _receive(orbit: Orbit, receiver: Receiver, count: int) -> Sample:
-    receiver.gather(count)
+def receive(orbit: Orbit, receiver: Receiver, count: int, *, result_bytes: int = 0, meter: str = "VmRSS") -> Sample:
+    """Work off a backlog, and read this line of each process's status."""
+    receiver.gather(count, result_bytes)
     receiver.resume()
     receiver.until_committed(count)
     receiver.until_acknowledged()
     receiver.committed.clear()
-    return Sample({f"{name} MiB": _resident_mib(orbit.processes[name]) for name in ("node", "receiver")})
+    return Sample({f"{name} MiB": _resident_mib(orbit.processes[name], meter) for name in ("node", "receiver")})
 
 
-def _resident_mib(pid: int | None) -> float:
-    found = re.search(r"^VmRSS:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+def _resident_mib(pid: int | None, meter: str) -> float:
+    found = re.search(rf"^{meter}:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return int(found.group(1)) / 1024 if found else 0.0

@@ -1,7 +1,7 @@
 """From events to committed views: Orbit with `receiver consume`, compared with NATS JetStream and the same Store.
 
-With a backlog, both run as fast as they can. Orbit's receiver commits events in groups. The one for NATS commits each
-alone, and in a second case in groups, too. This shows the cost of Orbit's platform compared with a message broker. When
+With a backlog, both run as fast as they can. Both give sets of up to 256 events to the same store. This shows the
+cost of Orbit's platform compared with a message broker. Two more cases show what disturbances and a handler cost. When
 idle, one event at a time is measured from the call that causes it (for Orbit the cancellation of a task, for NATS its
 publication) to the confirmation of its transaction.
 
@@ -28,13 +28,14 @@ if TYPE_CHECKING:
     from bench.orbit import Orbit
     from bench.receiver import Receiver
 
+HANDLER: Final = {"RECEIVER_NAME": "handled", "RECEIVER_HANDLER": "bench.agents.on_result:on_result"}
 PAUSE_S: Final = 0.05
 """The pause between events. It is longer than one event takes, so the system is idle again before the next one."""
 
 
 def measure(run: Run) -> None:
     """Compare with a backlog and when idle."""
-    events = run.scaled(10_000, least=60)
+    events = run.scaled(20_000, least=60)
     with (
         running_orbit(run) as orbit,
         running_nats(run, orbit.folder) as other,
@@ -50,21 +51,28 @@ def measure(run: Run) -> None:
         ):
             ours, theirs = (orbit, producer, receiver), (other, other_producer, other_receiver)
             _orbit_backlog(orbit, receiver, 20)
-            for case, command in {"backlog": "receive", "backlog, both in groups": "receive_in_groups"}.items():
-                run.compare(
-                    case,
-                    Side("Orbit", lambda: _orbit_backlog(orbit, receiver, events)),
-                    Side("NATS JetStream", partial(_nats_backlog, *theirs, command, events)),
-                )
+            backlog = Side("Orbit", partial(_orbit_backlog, orbit, receiver, events))
+            run.compare("backlog", backlog, Side("NATS JetStream", partial(_nats_backlog, *theirs, events)))
+            disturbed = partial(_orbit_backlog, orbit, receiver, events // 2, disturbed=True)
+            run.compare("5 % duplicate or stale", Side("Orbit, disturbed", disturbed), backlog)
             run.compare(
                 "idle, call to committed view",
-                Side("Orbit", lambda: _orbit_idle(*ours, events // 50)),
-                Side("NATS JetStream", lambda: _nats_idle(*theirs, events // 50)),
+                Side("Orbit", lambda: _orbit_idle(*ours, max(2, events // 200))),
+                Side("NATS JetStream", lambda: _nats_idle(*theirs, max(2, events // 200))),
             )
+            database = orbit.sandbox.receiver_dsn.database
+            orbit.sql(f"CREATE TABLE {database}.orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(16))")
+            with running_receiver(orbit, producer, 1, **HANDLER) as handling:
+                _orbit_backlog(orbit, handling, 20)
+                handled = partial(_orbit_backlog, orbit, handling, events // 2)
+                run.compare("with a handler", Side("Orbit, handler", handled), backlog)
 
 
-def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int) -> Sample:
+def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int, *, disturbed: bool = False) -> Sample:
     receiver.gather(count)
+    receiver.until_committed(0)  # reads the events with which other cases have made their backlogs
+    if disturbed:
+        receiver.disturb(every=40)
     cpu, before = orbit.cpu(), len(receiver.committed)
     receiver.resume()
     begun = time.time()
@@ -74,10 +82,10 @@ def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int) -> Sample:
     return Sample({"events/s": count / (ended - begun)}, orbit.cpu_ms(cpu, count))
 
 
-def _nats_backlog(nats: System, producer: Agent, receiver: Agent, command: str, count: int) -> Sample:
-    producer.call("prepare", tasks=count, concurrency=8)
+def _nats_backlog(nats: System, producer: Agent, receiver: Agent, count: int) -> Sample:
+    producer.call("prepare", tasks=count, concurrency=64)
     cpu = nats.cpu()
-    received = receiver.call(command, count=count)
+    received = receiver.call("receive_in_groups", count=count)
     took_s = max(received["committed"].values()) - received["begun"]
     return Sample({"events/s": count / took_s}, nats.cpu_ms(cpu, count))
 

@@ -99,6 +99,13 @@ class GroupTally:
     largest: int = 0
     waited_s: float = 0.0
 
+    def count(self, size: int) -> None:
+        """Count a group of so many commands."""
+        self.groups += 1
+        self.commands += size
+        self.largest = max(self.largest, size)
+        self.grouped += size if size > 1 else 0
+
 
 class GroupCommit:
     """Groups the commands of one process. Use it in one event loop."""
@@ -280,15 +287,8 @@ class GroupCommit:
         if line.turn is None and not line.blocked:
             self._go(work, scope, line)
 
-    def _count(self, group: list[Waiting[C, V]]) -> None:
-        self.tally.groups += 1
-        self.tally.commands += len(group)
-        self.tally.largest = max(self.tally.largest, len(group))
-        if len(group) > 1:
-            self.tally.grouped += len(group)
-
     async def _commit(self, work: Work[S, C, V], scope: S, line: Line, group: list[Waiting[C, V]]) -> None:
-        self._count(group)
+        self.tally.count(len(group))
         if len(group) == 1:
             await self._single(work, scope, line, group[0])
             return

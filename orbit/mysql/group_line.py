@@ -61,13 +61,6 @@ class Line:
         if self._joined is not None and not self._joined.done():
             self._joined.set_result(True)
 
-    def put_back(self, group: list[Waiting[Any, Any]]) -> None:
-        """Let commands from `next` wait again, before all others. Nothing of them must be committed."""
-        for one in reversed(group):
-            one.begun = False
-            self.busy.difference_update(one.keys)
-            self.waiting.appendleft(one)
-
     def pass_on(self) -> None:
         """Let another task take the next group, while the last one is still being committed."""
         self.turn, self.committing = None, False

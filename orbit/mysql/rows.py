@@ -67,7 +67,7 @@ class InsertRows:
         parts: list[Iterable[str]] = []
         same = "("
         for name in self._columns:
-            texts = self._texts(rows, name)
+            texts = _texts(self._convert.get(name), rows, name)
             if texts == _NULL and name in self._null_if_absent:
                 continue
             same += ", " if names else ""
@@ -84,17 +84,17 @@ class InsertRows:
         written = ", ".join(map("".join, zip(*parts, strict=False)))
         return f"INSERT INTO {self._table} ({', '.join(names)}) VALUES {written}"  # noqa: S608 - names of our tables
 
-    def _texts(self, rows: Sequence[Row], name: str) -> str | list[str]:
-        """Return the literals of a column, or only one if all are the same."""
-        try:
-            values = [row[name] for row in rows]
-        except KeyError:
-            raise TypeError(f"a row has no {name}") from None
-        convert = self._convert.get(name)
-        first = values[0]
-        if values.count(first) == len(values) and len({*map(type, values)}) == 1:
-            return literal(first if convert is None else convert(first))
-        return [literal(value if convert is None else convert(value)) for value in values]
+
+def _texts(convert: Callable[[Any], Any] | None, rows: Sequence[Row], name: str) -> str | list[str]:
+    """Return the literals of a column, or only one if all are the same."""
+    try:
+        values = [row[name] for row in rows]
+    except KeyError:
+        raise TypeError(f"a row has no {name}") from None
+    first = values[0]
+    if values.count(first) == len(values) and len({*map(type, values)}) == 1:
+        return literal(first if convert is None else convert(first))
+    return [literal(value if convert is None else convert(value)) for value in values]
 
 
 class RepeatedRow:
@@ -119,8 +119,9 @@ class RepeatedRow:
 
     def _write(self, rows: Sequence[Row]) -> str:
         _some(rows)
-        values = [_value(self._convert, row, name) for row in rows for name in self._names]
-        return f"{self._head} VALUES {', '.join([self._row] * len(rows)) % tuple(values)}{self._tail}"
+        columns = [_texts(self._convert.get(name), rows, name) for name in self._names]
+        values = zip(*([one] * len(rows) if isinstance(one, str) else one for one in columns), strict=True)
+        return f"{self._head} VALUES {', '.join([self._row % one for one in values])}{self._tail}"
 
 
 def _closing(text: str) -> int:

@@ -60,7 +60,7 @@ class Limits:
     delivery_lease_s: float = 30.0
     # How long one lease can last with all its renewals, so that a handler that hangs does not keep it for ever.
     delivery_renewable_s: int = 3_600
-    delivery_batch: int = 64
+    delivery_batch: int = 256
     window_default: int = 256
     window_max: int = 1_000
     attempt_budget_default: int = 10

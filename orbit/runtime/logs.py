@@ -11,7 +11,8 @@ import json
 import logging
 import sys
 import traceback
-from collections.abc import MutableMapping
+from collections.abc import Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, Final, Never, TextIO, TypeAlias, cast
@@ -82,6 +83,24 @@ def configure_logging(level: str = "INFO", stream: TextIO | None = None, *, as_j
 def get_logger(name: str) -> structlog.stdlib.BoundLogger:
     """Return the logger of a module; pass `__name__`. Messages are fixed texts, and details are keyword arguments."""
     return cast("structlog.stdlib.BoundLogger", _Logger(name))
+
+
+def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, str | int | None]]) -> None:
+    """Log one line for each row. All rows have the same members.
+
+    In JSON, structlog only makes their common part. A whole line would cost more than storing an event.
+    """
+    steps, logger = structlog.get_config()["processors"], logging.getLogger(name)
+    if _as_json not in steps or any(map(_denied, rows[0])):
+        one = getattr(get_logger(name), level)
+        for row in rows:
+            one(message, **row)
+        return
+    record = {"event": message}
+    with suppress(structlog.DropEvent):
+        for step in steps[:-2]:
+            record = step(logger, level, record)
+        steps[-1](logger, level, "\n".join([_as_json(logger, level, {**record, **row}) for row in rows]))
 
 
 class _Logger:

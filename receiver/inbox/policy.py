@@ -26,6 +26,12 @@ GROUP_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
 """The handler's time for a whole group: the aim, and the limit. Others wait 2 s for the rows that it has locked."""
 
+IN_HAND: Final = 768
+"""Three sets: one on its way, one in a transaction, one being acknowledged."""
+IN_HAND_HANDLED: Final = 256
+"""A handler is slower, and other receivers can take the rest of the window meanwhile."""
+IN_HAND_BYTES: Final = 4 * 1024 * 1024
+
 NOBODYS_FAULT: Final = frozenset({Kind.RECONNECT, Kind.BACK_OFF})
 """Failures that are not caused by an event. Each caller gets them, instead of all events being tried again alone."""
 

@@ -8,7 +8,7 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from receiver.inbox.outcome import InvalidEvent
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Record:
     """One event and its rows. `identity` is the key in the inbox. The others are parameters of the two statements."""
 
@@ -20,17 +20,12 @@ class Record:
     @property
     def event_id(self) -> str:
         """The event's id."""
-        return self.identity["event_id"]
+        return self.event.event_id
 
     @property
     def task_id(self) -> str:
         """The id of the event's task."""
-        return str(self.view["task_id"])
-
-    @property
-    def size(self) -> int:
-        """The approximate size of its statements in bytes: the event, plus its result for the view."""
-        return len(self.inbox["event"].encode()) + len(str(self.view["result"] or "").encode())
+        return self.event.task_id
 
     def __repr__(self) -> str:
         return f"Record({self.event_id!r})"

@@ -77,10 +77,13 @@ than its task's view, which must then be read. This is also true for many rows i
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
 """The same for many views, in the order of their keys. Either all of them are updated, or none."""
 
-MARK_STALE: Final = compile_statement(
-    update(receiver_inbox).where(same(receiver_inbox, *_INBOX_KEY)).values(applied=literal_column("0"))
+_EVENTS: Final = and_(
+    same(receiver_inbox, "consumer_name", "queue_id"),
+    receiver_inbox.c.event_id.in_(bindparam("event_ids", expanding=True)),
 )
-"""Record that this event did not update the view."""
+
+MARK_STALE: Final = compile_statement(update(receiver_inbox).where(_EVENTS).values(applied=literal_column("0")))
+"""Record that these events did not update their views."""
 
 SELECT_RECORDED: Final = compile_statement(
     select(receiver_inbox.c.event_sha256, receiver_inbox.c.applied).where(same(receiver_inbox, *_INBOX_KEY))
@@ -116,17 +119,20 @@ IS_STORED: Final = (
 """A condition for a row `q` of the quarantine: its event was stored later."""
 
 SELECT_MANY: Final = compile_statement(
-    select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied).where(
-        same(receiver_inbox, "consumer_name", "queue_id"),
-        receiver_inbox.c.event_id.in_(bindparam("event_ids", expanding=True)),
-    )
+    select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied).where(_EVENTS)
 )
 """Find the recorded ones among many events: event id, digest, applied."""
 
-SELECT_VERSION: Final = compile_statement(
-    select(_views.task_version, _views.last_event_id).where(same(receiver_task_views, *_VIEW_KEY)).with_for_update()
+SELECT_VERSIONS: Final = compile_statement(
+    select(_views.task_id, _views.task_version, _views.last_event_id)
+    .where(
+        same(receiver_task_views, "consumer_name", "queue_id"),
+        _views.task_id.in_(bindparam("task_ids", expanding=True)),
+    )
+    .with_hint(receiver_task_views, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_for_update()
 )
-"""Read a view's version and last event id, and lock the row until the transaction ends."""
+"""Read the version and last event id of views, and lock the rows until the transaction ends."""
 
 SELECT_VIEW: Final = compile_statement(
     select(_views.state, _views.task_version, _views.last_event_id, _views.applied_events).where(

@@ -1,4 +1,4 @@
-"""The receiver's only transaction. It stores the event and updates the view, or finds that the event is already stored.
+"""The receiver's only transaction. It stores a set of events and updates their views. One event is a set of one.
 
 After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
@@ -9,22 +9,22 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from functools import partial
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
-from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage, StatementFailed
+from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from receiver.inbox.calls import Calls
-from receiver.inbox.outcome import Applied, EventConflict, Outcome, VersionConflict
-from receiver.inbox.policy import CALL_S
+from receiver.inbox.outcome import Applied, EventConflict, EventRefused, VersionConflict
+from receiver.inbox.policy import CALL_S, GROUP_LIMIT_S
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.schema import SHAPES
 from receiver.inbox.statements import (
     ADVANCE_MANY,
-    ADVANCE_VIEW,
-    INSERT_INBOX,
     INSERT_MANY,
     LOCK_IF_FREE,
     MARK_STALE,
@@ -33,13 +33,12 @@ from receiver.inbox.statements import (
     NOT_NEWER,
     SELECT_ANY_RECORDED,
     SELECT_MANY,
-    SELECT_RECORDED,
     SELECT_SCOPES,
-    SELECT_VERSION,
+    SELECT_VERSIONS,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -48,6 +47,9 @@ if TYPE_CHECKING:
 
 ROUNDS: Final = 3
 """How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
+
+WARY: Final = 16
+"""After a known or a stale event, at most so many sets look for such events first, instead of failing at them."""
 
 PROOF_ROWS: Final = 8
 """`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
@@ -59,15 +61,18 @@ _REHEARSAL: Final = "rehearsal-"
 
 _log: Final = get_logger(__name__)
 
-_Work: TypeAlias = "Callable[[Transaction, Record, Event], Awaitable[Applied]]"
+_FIRST: Final = Applied(applied=True, duplicate=False)
+_STALE: Final = Applied(applied=False, duplicate=False)
+_KNOWN: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
+
+Verdict: TypeAlias = "Applied | Exception"
+"""What `Store.apply` returns or raises."""
+Decided: TypeAlias = "Callable[[list[int], Verdict], None]"
+"""Gets the positions of events that have the same verdict."""
 
 
-class _Recorded(Exception):
-    """The event is already in the inbox. Raised in the transaction, so that the lane rolls it back."""
-
-
-class _NotNewer(Exception):
-    """The event is not newer than the view. Raised in the transaction, so that the lane rolls it back."""
+class _Conflicts(Exception):
+    """Has the VersionConflicts of a set. Raised in the transaction, so that the lane rolls it back."""
 
 
 class _NoFreeRow(Exception):
@@ -87,9 +92,7 @@ class Store:
         self._lane = lane
         self._on_result = on_result
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._measured: Callable[[Calls], None] = lambda _: None
-        self._known_before = False
-        """Whether the last event was already recorded."""
+        self._looks = self._compares = 0
         self._proving: dict[str, str] | None = None
         """The row of a `prove_commit` that has not succeeded yet."""
         self.unconfirmed = 0
@@ -118,49 +121,127 @@ class Store:
 
         Safe to cancel. During COMMIT, the outcome is then unconfirmed; before it, nothing is stored.
         """
-        record = record_of(event, **self._scope)
         deadline = asyncio.get_running_loop().time() + budget_s
+        (verdict,) = await self._store([record_of(event, **self._scope)], deadline, self._calls(1, deadline))
+        if isinstance(verdict, Exception):
+            raise verdict
+        return verdict
+
+    async def apply_set(
+        self,
+        events: Sequence[Event],
+        decided: Decided,
+        *,
+        budget_s: float = CALL_S,
+        alone: bool = False,
+        may_wait: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Apply events, and pass each verdict to `decided` as soon as it is known. Safe to cancel, like `apply`.
+
+        A subclass in which events wait for their turn asks `may_wait` meanwhile.
+        """
+        for position, event in enumerate(events):
+            try:
+                verdict: Verdict = await self.apply(event, budget_s=budget_s, alone=alone)
+            except (EventRefused, NotCommitted, CommitUnconfirmed) as error:
+                verdict = error
+            decided([position], verdict)
+
+    def _calls(self, events: int, deadline: float) -> Calls | None:
+        limit_s = GROUP_LIMIT_S if events > 1 else float("inf")
+        return None if self._on_result is None else Calls(self._on_result, deadline, limit_s)
+
+    async def _store(self, records: Sequence[Record], deadline: float, calls: Calls | None) -> list[Verdict]:
+        """Store events of different tasks together. Return their conflicts, and raise the other errors of `apply`."""
         try:
-            return await (self._apart if alone else self._decide)(record, event, deadline)
+            verdicts = await self._settle(records, deadline, calls)
+            return [verdicts[record.event_id] for record in records]
         except (CommitUnconfirmed, asyncio.CancelledError) as error:
-            self._note_unconfirmed(error, record)
+            for record in records:
+                self._note_unconfirmed(error, record)
             raise
-
-    async def _decide(self, record: Record, event: Event, deadline: float) -> Applied:
-        return await self._alone(record, event, deadline)
-
-    async def _apart(self, record: Record, event: Event, deadline: float) -> Applied:
-        return await self._alone(record, event, deadline)
-
-    async def _alone(self, record: Record, event: Event, deadline: float) -> Applied:
-        """Apply the event in its own transaction. Raises the same errors as `apply`."""
-        try:
-            return await self._settle(record, event, deadline)
         except NotCommitted as error:
             if error.errno not in {DUPLICATE, NOT_NEWER}:
                 raise
             failure = error
         raise await self._explained(failure, deadline)
 
-    async def _settle(self, record: Record, event: Event, deadline: float) -> Applied:
-        # Known events often arrive one after the other, for example after a restart. After one, look before the INSERT.
-        row = await self._recorded(record, deadline) if self._known_before else None
-        for _ in range(ROUNDS):
-            if row is None:
-                try:
-                    applied = await self._record(record, event, deadline)
-                except _Recorded:
-                    row = await self._recorded(record, deadline)
-                else:
-                    self._known_before = False
-                    return applied
-            if row is not None:
-                self._known_before = True
-                verdict = compare(record, *row)
-                if isinstance(verdict, EventConflict):
-                    raise verdict
-                return verdict
-        raise NotCommitted(DUPLICATE, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event")
+    async def _settle(self, records: Sequence[Record], deadline: float, calls: Calls | None) -> dict[str, Verdict]:
+        """First assume that all events are new and newer than their views, unless the last ones were not."""
+        look, compare = self._looks > 0, self._compares > 0
+        self._looks, self._compares = self._looks - look, self._compares - compare
+        verdicts: dict[str, Verdict] = {}
+        duplicates = 0
+        while True:
+            if look:
+                verdicts |= await self._known(records, deadline)
+            if not (records := [record for record in records if record.event_id not in verdicts]):
+                return verdicts
+            if duplicates == ROUNDS:
+                raise NotCommitted(
+                    DUPLICATE, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
+                )
+            work = partial(self._write, records, calls, compare=compare)
+            try:
+                if calls is not None:
+                    return verdicts | await calls.run(self._lane, work)
+                return verdicts | await self._lane.run(work, budget_s=self._left(deadline))
+            except DuplicateKey:
+                # This can only be the primary key. The start-up check ensures that there is no other unique key.
+                look, duplicates = True, duplicates + 1
+            except _Conflicts as conflicts:
+                verdicts |= {one.event_id: one for one in conflicts.args}
+            except NotCommitted as error:
+                if error.errno != NOT_NEWER or compare:  # then a trigger has raised it
+                    raise
+                look, compare = False, True
+
+    async def _known(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
+        """Compare committed rows in a new transaction, not in one with the locks of a failed INSERT.
+
+        If an event is not found, only the INSERT can tell for certain.
+        """
+        given = {record.event_id: record.event.sha256 for record in records}
+        asked = {**self._scope, "event_ids": list(given)}
+        rows = await self._lane.read(lambda tx: tx.fetch_last(SELECT_MANY, asked), budget_s=self._left(deadline))
+        if rows:
+            self._looks = min(len(records), WARY)
+        return {
+            name: _KNOWN[bool(applied)] if sha256 == given[name] else EventConflict(name, sha256, given[name])
+            for name, sha256, applied in rows
+        }
+
+    async def _write(
+        self, records: Sequence[Record], calls: Calls | None, transaction: Transaction, *, compare: bool
+    ) -> dict[str, Verdict]:
+        # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
+        inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event.event_id"))])
+        await transaction.execute(inbox, duplicate_ok=True)
+        older = await self._older(transaction, records) if compare else {}
+        newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("event.task_id"))
+        if newer:
+            await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
+        if calls is not None:
+            for record in newer:
+                await calls.call(transaction, record.event)
+        return older | {record.event_id: _FIRST for record in newer}
+
+    async def _older(self, transaction: Transaction, records: Sequence[Record]) -> dict[str, Verdict]:
+        """Lock the views, and record the events that are not newer than they."""
+        events = {record.task_id: record.event for record in records}
+        rows = await transaction.fetch(SELECT_VERSIONS, {**self._scope, "task_ids": list(events)})
+        older = {
+            event.event_id: _not_newer(event, version, last_event_id)
+            for task_id, version, last_event_id in rows
+            if (event := events[task_id]).task_version <= version
+        }
+        if older:
+            self._compares = max(self._compares, min(len(records) - 1, WARY))
+        if conflicts := [one for one in older.values() if isinstance(one, VersionConflict)]:
+            raise _Conflicts(*conflicts)
+        if stale := [event_id for event_id, verdict in older.items() if verdict is _STALE]:
+            await transaction.execute(MARK_STALE, {**self._scope, "event_ids": stale})
+        return older
 
     async def _explained(self, failure: NotCommitted, deadline: float) -> NotCommitted:
         """Find out why an event violates a key that no event should violate: because of the tables, or only this event.
@@ -190,17 +271,17 @@ class Store:
         )
 
         async def work(transaction: Transaction) -> None:
-            await _advance(transaction, new, new.event)
-            await _compare(transaction, stale, stale.event)
-            await transaction.fetch(SELECT_MANY, {**self._scope, "event_ids": [one.event_id for one in group]})
-            await advance_many(transaction, group)
-            await transaction.fetch_last(SELECT_RECORDED, new.identity)
+            await self._write([new], None, transaction, compare=False)
+            await self._write([stale], None, transaction, compare=True)
+            await self._write(group, None, transaction, compare=False)
+            await transaction.fetch_last(SELECT_MANY, {**self._scope, "event_ids": [new.event_id]})
 
         try:
             await self._lane.read(work, budget_s=budget_s)
-        except (_Recorded, DuplicateKey, _NotNewer) as error:
-            errno = NOT_NEWER if isinstance(error, _NotNewer) else DUPLICATE
-            raise NotCommitted(errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
+        except (DuplicateKey, NotCommitted) as error:
+            if error.errno not in {DUPLICATE, NOT_NEWER}:
+                raise
+            raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
 
     async def prove_commit(self, *, budget_s: float = CALL_S) -> bool:
         """Change a stored event and change it back, and commit this. Return false if no stored event is free.
@@ -250,37 +331,6 @@ class Store:
         scope = {**self._scope, "event_ids": [*event_ids] or [_REHEARSAL]}
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(SELECT_MANY, scope), budget_s=budget_s)}
 
-    async def _record(self, record: Record, event: Event, deadline: float) -> Applied:
-        """Store the event. First assume that it is newer than the view, and if it is not, compare the versions."""
-        try:
-            return await self._commit(_advance, record, event, deadline)
-        except _NotNewer:
-            return await self._commit(_compare, record, event, deadline)
-
-    async def _commit(self, work: _Work, record: Record, event: Event, deadline: float) -> Applied:
-        if self._on_result is None:
-            return await self._lane.run(lambda tx: work(tx, record, event), budget_s=self._left(deadline))
-        calls = Calls(self._on_result, deadline)
-
-        async def all_of_it(transaction: Transaction) -> Applied:
-            applied = await work(transaction, record, event)
-            if applied.outcome is Outcome.APPLIED:
-                await calls.call(transaction, event)
-            return applied
-
-        applied = await calls.run(self._lane, all_of_it)
-        self._measured(calls)
-        return applied
-
-    async def _recorded(self, record: Record, deadline: float) -> tuple[str, int] | None:
-        """Read the committed row in a new transaction, not in one with the locks of a failed INSERT."""
-
-        async def work(transaction: Transaction) -> list[tuple[Any, ...]]:
-            return await transaction.fetch_last(SELECT_RECORDED, record.identity)
-
-        rows = await self._lane.read(work, budget_s=self._left(deadline))
-        return (rows[0][0], rows[0][1]) if rows else None
-
     def _note_unconfirmed(self, error: BaseException, record: Record) -> None:
         # If a call is cancelled during COMMIT, the cause of the CancelledError is a CommitUnconfirmed.
         unconfirmed = error if isinstance(error, CommitUnconfirmed) else error.__cause__
@@ -300,14 +350,6 @@ class Store:
         return deadline - asyncio.get_running_loop().time()
 
 
-def compare(record: Record, sha256: str, applied: int) -> Applied | EventConflict:
-    """Compare an event with the stored row that has its id."""
-    given = record.inbox["event_sha256"]
-    if sha256 != given:
-        return EventConflict(record.event_id, sha256, given)
-    return Applied(applied=bool(applied), duplicate=True)
-
-
 def _made_up_id() -> str:
     return _REHEARSAL + new_id()[len(_REHEARSAL) :]
 
@@ -321,50 +363,11 @@ def _made_up(queue_id: str, task_id: str, version: int) -> Event:
     )  # fmt: skip
 
 
-async def advance_many(transaction: Transaction, records: Sequence[Record]) -> list[Record]:
-    """Store new events that are newer than their views. Return them by task. Raises DuplicateKey, StatementFailed."""
-    # Always use the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
-    by_event = sorted(records, key=lambda record: record.event_id)
-    by_task = sorted(records, key=lambda record: record.task_id)
-    await transaction.execute(INSERT_MANY.of([record.inbox for record in by_event]), duplicate_ok=True)
-    await transaction.execute(ADVANCE_MANY.of([record.view for record in by_task]))
-    return by_task
-
-
-async def _claim(transaction: Transaction, record: Record) -> None:
-    try:
-        await transaction.execute(INSERT_INBOX, record.inbox, duplicate_ok=True)
-    except DuplicateKey:
-        # This can only be the primary key, because the table has no other unique key. The start-up check ensures this.
-        raise _Recorded from None
-
-
-async def _advance(transaction: Transaction, record: Record, _: Event) -> Applied:
-    """Store an event that is newer than its task's view, as almost all are."""
-    await _claim(transaction, record)
-    try:
-        await transaction.execute(ADVANCE_VIEW, record.view)
-    except StatementFailed as error:
-        if error.errno != NOT_NEWER:
-            raise
-        raise _NotNewer from None
-    return Applied(applied=True, duplicate=False)
-
-
-async def _compare(transaction: Transaction, record: Record, event: Event) -> Applied:
-    """Store an event that was not newer than the view. Lock the view and compare the versions."""
-    await _claim(transaction, record)
-    row = await transaction.fetch_one(SELECT_VERSION, {name: record.view[name] for name in SELECT_VERSION.names})
-    if row is None or row[0] < event.task_version:
-        # Somebody has deleted or changed the view since then. Or a trigger raised the error, and will raise it again.
-        await transaction.execute(ADVANCE_VIEW, record.view)
-        return Applied(applied=True, duplicate=False)
-    version, last_event_id = row
+def _not_newer(event: Event, version: int, last_event_id: str) -> Verdict:
     if version > event.task_version:
-        await transaction.execute(MARK_STALE, record.identity)
-        return Applied(applied=False, duplicate=False)
+        return _STALE
     if last_event_id != event.event_id:
         # Only the view's current version can conflict. An event with an older version is always stale.
-        raise VersionConflict(event.event_id, event.task_id, event.task_version)
+        return VersionConflict(event.event_id, event.task_id, event.task_version)
     # The view was updated by this event, but its inbox row was deleted. The row is now restored.
-    return Applied(applied=True, duplicate=True)
+    return _KNOWN[True]

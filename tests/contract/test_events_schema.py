@@ -18,7 +18,8 @@ from orbit.protocol import schemas
 from orbit.protocol.errors import InvalidValue, ProtocolError
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import Event
-from orbit.protocol.events.verdicts import BATCH_MAX
+from orbit.protocol.events.leases import SetAck
+from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX
 from orbit.protocol.json.strict import parse
 from orbit.protocol.json.values import Secret, parse_counter, parse_id
 from orbit.protocol.session.machine import ClientSession, Hello, Requested, ServerSession
@@ -47,6 +48,13 @@ def code_accepts(definition: str, data: bytes) -> bool:
             return False
         return True
     frame = frame_in(data)
+    match frame:
+        case {"body": {"deliveries": [_, *_] as heads, "events": [_, *_] as events}} if len(heads) != len(events):
+            # No schema can compare two lengths. The code refuses this, and is asked about the rest.
+            assert not any(takes(session, data) for session in _clients(frame))
+            short, long = sorted((heads, events), key=len)
+            short += short[:1] * (len(long) - len(short))
+            data = json.dumps(frame).encode()
     return any(takes(session, data) for session in (_servers(frame) if definition == CLIENT else _clients(frame)))
 
 
@@ -100,6 +108,7 @@ def _clients(frame: dict[str, Any]) -> Iterator[ClientSession]:
     proofs = _proofs(body)
     for name, request in (
         ("event.ack", event_frames.Ack(deliveries=proofs)),
+        ("event.ack", SetAck(_proofs(body, "refused", SET_MAX))),
         ("event.renew", event_frames.Renew(deliveries=proofs)),
         (
             "event.release",
@@ -120,9 +129,9 @@ def _capacities(body: dict[str, Any]) -> list[event_frames.Capacity]:
         return [event_frames.Capacity(sequence=1, capacity=20)]
 
 
-def _proofs(body: dict[str, Any]) -> tuple[event_frames.Proof, ...]:
+def _proofs(body: dict[str, Any], member="verdicts", most=BATCH_MAX) -> tuple[event_frames.Proof, ...]:
     default = event_frames.Proof(delivery_id=ident(1), epoch=1, lease_secret=Secret(SECRET))
-    verdicts = body.get("verdicts")
+    verdicts = body.get(member)
     proofs = []
     for verdict in verdicts if isinstance(verdicts, list) else []:
         try:
@@ -130,13 +139,19 @@ def _proofs(body: dict[str, Any]) -> tuple[event_frames.Proof, ...]:
         except (KeyError, TypeError, InvalidValue):
             return (default,)
         proofs.append(event_frames.Proof(delivery_id=delivery_id, epoch=epoch, lease_secret=Secret(SECRET)))
-    return tuple(proofs) if 1 <= len(proofs) <= BATCH_MAX else (default,)
+    return tuple(proofs) if 1 <= len(proofs) <= most else (default,)
 
 
 # --- The corpus --------------------------------------------------------------
 
 
-VERDICTS = Verdicts(CORPUS, code_accepts)
+def too_many(frame):
+    """No schema can add up lengths."""
+    body = frame.get("body") if isinstance(frame, dict) and frame.get("type") == "event.ack" else {}
+    return sum(len(one["delivery_ids"]) for one in body.get("sets", ())) > SET_MAX
+
+
+VERDICTS = Verdicts(CORPUS, code_accepts, too_many)
 
 
 def test_what_clients_send_is_closed_and_what_the_server_sends_can_grow() -> None:
@@ -152,7 +167,7 @@ def test_what_the_schema_accepts_the_code_accepts(definition: str) -> None:
     assert len(examples) > 8
     for example in examples:
         assert CORPUS.accepts(definition, example), example
-        assert code_accepts(definition, json.dumps(example).encode()), example
+        assert code_accepts(definition, json.dumps(example).encode()) != too_many(example), example
         if definition != EVENT:
             assert CORPUS.accepts("#", example)
 

@@ -9,25 +9,27 @@
 | event.release     | client    | `Release`: 1 to 64 proofs, `started`   | ack: `Verdicts`, one for each |
 | event.renew       | client    | `Renew`: 1 to 64 proofs                | ack: `Verdicts`, one for each |
 
+After a capacity with `set_bytes`, `event.deliver` can have a `DeliverySet`. `Refusals` answer a `SetAck`.
+
 `parse` reads an untrusted body and raises `InvalidValue` with the path of the wrong member. `to_body` returns the form
 for the wire. Unknown members are refused unless `lenient` is true. The SDK sets it, because the server may be newer.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, Self
 
-import msgspec
-
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.events.verdicts import BATCH_MAX, Disposition, Verdicts
+from orbit.protocol.events.leases import Delivery as Delivery  # noqa: PLC0414 - exported
+from orbit.protocol.events.leases import DeliverySet, SetAck
+from orbit.protocol.events.leases import Proof as Proof  # noqa: PLC0414
+from orbit.protocol.events.verdicts import BATCH_MAX, Disposition, Refusals, Verdicts
 from orbit.protocol.json.members import read_flag, read_list, read_object
 from orbit.protocol.json.strict import as_int
-from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
-from orbit.protocol.session.vocabulary import Pushed, Request, Vocabulary
-from orbit.protocol.trace import MEMBERS, TraceContext
+from orbit.protocol.json.values import COUNT_MAX, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
 
 SUBPROTOCOL: Final = "pulse.events.v1"
 PATH: Final = "/v1/events"
@@ -95,7 +97,7 @@ class Welcome:
     """The state of the session: the answer to the hello (without a confirmed capacity) and to every capacity.
 
     `renewable_s` is the longest time for which one lease can last with all its renewals. Without it, the platform is
-    too old for `event.renew`, and would end the connection.
+    too old for `event.renew`, and would end the connection. Without `sets`, it is too old for sets.
     """
 
     subscription_id: str
@@ -104,12 +106,13 @@ class Welcome:
     sequence: int | None = None
     capacity: int = 0
     renewable_s: int | None = None
+    sets: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         required = frozenset({"subscription_id", "queue_id", "server_time", "capacity"})
-        members = read_object(body, path, required, frozenset({"sequence", "renewable_s"}), lenient=lenient)
+        members = read_object(body, path, required, frozenset({"sequence", "renewable_s", "sets"}), lenient=lenient)
         renewable_s = None
         if "renewable_s" in members:
             renewable_s = as_int(members["renewable_s"], f"{path}.renewable_s", 1, RENEWABLE_MAX_S)
@@ -121,6 +124,7 @@ class Welcome:
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             renewable_s=renewable_s,
+            sets=read_flag(members.get("sets", False), f"{path}.sets"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -135,7 +139,7 @@ class Welcome:
             body["sequence"] = str(self.sequence)
         if self.renewable_s is not None:
             body["renewable_s"] = self.renewable_s
-        return body
+        return body | {"sets": True} if self.sets else body
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,103 +147,29 @@ class Capacity:
     """The maximum number of deliveries that the consumer holds in total. With zero, it gets no new ones.
 
     `sequence` starts at 1 on each connection and grows. The same sequence must always have the same capacity.
+    With `set_bytes`, the consumer takes sets, and gets no more while it holds so many bytes of events.
     """
 
     sequence: int
     capacity: int
+    set_bytes: int = 0
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"sequence", "capacity"}), lenient=lenient)
+        members = read_object(
+            body, path, frozenset({"sequence", "capacity"}), frozenset({"set_bytes"}), lenient=lenient
+        )
         return cls(
             sequence=parse_counter(members["sequence"], f"{path}.sequence"),
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
+            set_bytes=as_int(members.get("set_bytes", 0), f"{path}.set_bytes", 0, COUNT_MAX),
         )
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"sequence": str(self.sequence), "capacity": self.capacity}
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Proof:
-    """Proves that the sender has a lease of a delivery. The secret does not appear in repr."""
-
-    delivery_id: str
-    epoch: int
-    lease_secret: Secret = field(repr=False)
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"delivery_id", "epoch", "lease_secret"}), lenient=lenient)
-        return cls(
-            delivery_id=parse_id(members["delivery_id"], f"{path}.delivery_id"),
-            epoch=parse_counter(members["epoch"], f"{path}.epoch"),
-            lease_secret=Secret.parse(members["lease_secret"], f"{path}.lease_secret"),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire, with the secret."""
-        return {
-            "delivery_id": self.delivery_id,
-            "epoch": str(self.epoch),
-            "lease_secret": self.lease_secret.reveal(),
-        }
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Delivery:
-    """One leased delivery of one event.
-
-    `event` is a JSON object that is not checked here, because an invalid event must only fail its own delivery, not the
-    frame or the connection. `attempt` counts from 1. `lease_until` and `server_time` come from the database's clock, so
-    only their difference may be used. `trace` is the trace context that came with the task. It is not a part of the
-    event, so that the event's digest does not depend on it.
-    """
-
-    proof: Proof
-    attempt: int
-    attempt_budget: int
-    lease_until: datetime
-    server_time: datetime
-    event: dict[str, Any] | msgspec.Raw = field(repr=False)
-    trace: TraceContext | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue. The event must be an object, but is not checked further."""
-        members = read_object(body, path, frozenset({"delivery", "event"}), lenient=lenient)
-        where = f"{path}.delivery"
-        proof_names = frozenset({"delivery_id", "epoch", "lease_secret"})
-        head_names = proof_names | {"attempt", "attempt_budget", "lease_until", "server_time"}
-        head = read_object(members["delivery"], where, head_names, MEMBERS, lenient=lenient)
-        event = members["event"]
-        # In a received body, a Raw is a number. In a body to be sent, it is the platform's stored text of the event.
-        spliced = isinstance(event, msgspec.Raw) and bytes(memoryview(event)[:1]) == b"{"
-        if not spliced and not isinstance(event, dict):
-            raise InvalidValue(f"{path}.event", "must be an object")
-        return cls(
-            proof=Proof.parse({name: head[name] for name in proof_names}, where),
-            attempt=as_int(head["attempt"], f"{where}.attempt", 1, COUNT_MAX),
-            attempt_budget=as_int(head["attempt_budget"], f"{where}.attempt_budget", 1, COUNT_MAX),
-            lease_until=parse_time(head["lease_until"], f"{where}.lease_until"),
-            server_time=parse_time(head["server_time"], f"{where}.server_time"),
-            event=event,
-            trace=TraceContext.of_members(head, where),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire. If the event is a `msgspec.Raw`, its text is inserted unchanged."""
-        head = self.proof.to_body()
-        head["attempt"] = self.attempt
-        head["attempt_budget"] = self.attempt_budget
-        head["lease_until"] = format_time(self.lease_until)
-        head["server_time"] = format_time(self.server_time)
-        if self.trace is not None:
-            head |= self.trace.to_members()
-        return {"delivery": head, "event": self.event}
+        body = {"sequence": str(self.sequence), "capacity": self.capacity}
+        return body | {"set_bytes": self.set_bytes} if self.set_bytes else body
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -334,8 +264,15 @@ def _check_verdicts(proofs: tuple[Proof, ...], verdicts: Verdicts, granted: Disp
         raise InvalidValue("body.verdicts", "has a disposition that does not belong to the request")
 
 
-def _check_ack(ack: Ack, verdicts: Verdicts) -> None:
-    _check_verdicts(ack.deliveries, verdicts, Disposition.ACKED)
+def _check_ack(ack: Ack | SetAck, answer: Verdicts | Refusals) -> None:
+    if isinstance(ack, SetAck) != isinstance(answer, Refusals):
+        raise InvalidValue("body.refused", "must be present if the request has sets, and only then")
+    if isinstance(answer, Verdicts):
+        _check_verdicts(ack.deliveries, answer, Disposition.ACKED)
+    elif answer.refused:
+        asked = {(proof.delivery_id, proof.epoch, Disposition.REFUSED) for proof in ack.deliveries}
+        if not asked.issuperset((one.delivery_id, one.epoch, one.disposition) for one in answer.refused):
+            raise InvalidValue("body.refused", "must only have refusals of deliveries in the request")
 
 
 def _check_release(release: Release, verdicts: Verdicts) -> None:
@@ -355,10 +292,10 @@ VOCABULARY: Final = Vocabulary(
     capacity="consumer.capacity",
     requests={
         "consumer.capacity": Request(Capacity, Welcome, _check_capacity),
-        "event.ack": Request(Ack, Verdicts, _check_ack),
+        "event.ack": Request(Either("sets", SetAck, Ack), Either("refused", Refusals, Verdicts), _check_ack),
         "event.release": Request(Release, Verdicts, _check_release),
         "event.renew": Request(Renew, Verdicts, _check_renew),
     },
-    pushes={"event.deliver": Pushed(Delivery)},
+    pushes={"event.deliver": Pushed(Either("events", DeliverySet, Delivery))},
 )
 """The definition of the subprotocol, for `ClientSession` and `ServerSession`."""

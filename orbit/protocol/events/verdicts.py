@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
+from functools import partial
 from typing import Any, Final, Self
 
 from orbit.protocol.errors import InvalidValue
@@ -14,6 +15,7 @@ from orbit.protocol.session.frame import parse_code
 
 BATCH_MAX: Final = 64
 """The maximum number of proofs in a request, and of verdicts in its answer."""
+SET_MAX: Final = 1_000
 
 
 class Disposition(StrEnum):
@@ -92,14 +94,27 @@ class Verdicts:
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         members = read_object(body, path, frozenset({"verdicts"}), lenient=lenient)
-        verdicts = read_list(
-            members["verdicts"],
-            f"{path}.verdicts",
-            lambda one, at: Verdict.parse(one, at, lenient=lenient),
-            most=BATCH_MAX,
-        )
-        return cls(verdicts=verdicts)
+        verdict = partial(Verdict.parse, lenient=lenient)
+        return cls(verdicts=read_list(members["verdicts"], f"{path}.verdicts", verdict, most=BATCH_MAX))
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
         return {"verdicts": [one.to_body() for one in self.verdicts]}
+
+
+@dataclass(frozen=True, slots=True)
+class Refusals:
+    """The answer to the acknowledgement of sets. All other deliveries in it are ACKED."""
+
+    refused: tuple[Verdict, ...] = ()
+
+    @classmethod
+    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+        members = read_object(body, path, frozenset({"refused"}), lenient=lenient)
+        verdict = partial(Verdict.parse, lenient=lenient)
+        return cls(read_list(members["refused"], f"{path}.refused", verdict, most=SET_MAX, least=0))
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire."""
+        return {"refused": [one.to_body() for one in self.refused]}

@@ -23,6 +23,8 @@ def read_object(
     """
     if not isinstance(value, dict):
         raise InvalidValue(path, "must be an object")
+    if value.keys() == required:
+        return value
     for name in sorted(required - value.keys()):
         raise InvalidValue(f"{path}.{name}", "is required")
     if not lenient and value.keys() - required - optional:

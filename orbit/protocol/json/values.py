@@ -134,10 +134,9 @@ def parse_any_time(value: object, path: str) -> tuple[datetime, str]:
 
 def _moment(local: str, fraction: str, path: str) -> datetime:
     """The UTC time of text that has been matched; strptime would take ten times as long."""
-    year, month, day = int(local[:4]), int(local[5:7]), int(local[8:10])
-    hour, minute, second = int(local[11:13]), int(local[14:16]), int(local[17:])
     try:
-        return datetime(year, month, day, hour, minute, second, int(fraction.ljust(6, "0")), UTC)
+        # From Python 3.14 on, 24:00 would be read as the next day.
+        return datetime.fromisoformat(f"{local.replace('T24', 'T99')}.{fraction or 0}Z")
     except ValueError:
         raise InvalidValue(path, "is not a date and time that exists") from None
 

@@ -32,7 +32,7 @@ from orbit.protocol.session.ending import (
 )
 from orbit.protocol.session.frame import ACK, ERROR, MESSAGE_LENGTH_MAX, Direction, Frame, WireError, decode, encode
 from orbit.protocol.session.phases import Kind, Phase
-from orbit.protocol.session.vocabulary import Body, Request, Vocabulary
+from orbit.protocol.session.vocabulary import Body, Either, Request, Vocabulary
 
 _SEQUENCE: Final = "body.sequence"
 
@@ -297,7 +297,9 @@ class ServerSession(SessionEnd):
         if pushed is None:
             raise InvalidValue("type", "is not a push of this subprotocol")
         wire = body.to_body()
-        pushed.body.parse(wire)
+        # Reading a whole set again would cost a fifth of the node's time. Its sender checks the stored texts.
+        if not (isinstance(pushed.body, Either) and isinstance(body, pushed.body.present)):
+            pushed.body.parse(wire)
         pushed.check(self._greeted_with, body)
         frame = Frame(type=name, message_id=parse_id(message_id, "message_id"), session_id=self.session_id, body=wire)
         return encode(frame, limits=self.limits)

@@ -25,11 +25,25 @@ class Body(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class Either:
+    """A body with two forms: `present` if it has this member, and otherwise `absent`."""
+
+    member: str
+    present: type[Body]
+    absent: type[Body]
+
+    def parse(self, body: object, path: str = "body", *, lenient: bool = False) -> Body:
+        """Read an untrusted body; raises InvalidValue."""
+        form = self.present if isinstance(body, dict) and self.member in body else self.absent
+        return form.parse(body, path, lenient=lenient)
+
+
+@dataclass(frozen=True, slots=True)
 class Request:
     """A request's body, its answer's body, and `check(request, reply)`, which raises InvalidValue."""
 
-    body: type[Body]
-    reply: type[Body]
+    body: type[Body] | Either
+    reply: type[Body] | Either
     check: Callable[[Any, Any], None]
 
 
@@ -41,7 +55,7 @@ def _suits(_hello: Any, _push: Any) -> None:
 class Pushed:
     """A push's body, and `check(hello, push)`, which raises InvalidValue if this client does not accept the push."""
 
-    body: type[Body]
+    body: type[Body] | Either
     check: Callable[[Any, Any], None] = _suits
 
 

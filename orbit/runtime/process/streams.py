@@ -72,10 +72,12 @@ class Background(io.RawIOBase):
         text = bytes(data)
         if self._direct:
             self._write(text)
-        elif self._waiting.qsize() >= self._most:
-            self._dropped.put(None)
-        elif text:
-            self._waiting.put(text)
+            return len(text)
+        for line in text.splitlines(keepends=True):
+            if self._waiting.qsize() >= self._most:
+                self._dropped.put(None)
+            else:
+                self._waiting.put(line)
         return len(text)
 
     def drain(self, within_s: float) -> None:

@@ -17,7 +17,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.events.event import Event
@@ -40,7 +40,7 @@ class Stage(StrEnum):
     FINISHED = "FINISHED"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Lease:
     """One lease of a delivery. `deadline` is its local end, `start_by` the latest time to start, and `renew_at` the
     time to ask for a longer lease if its handler still runs."""
@@ -68,8 +68,7 @@ class Held:
     renew_until: float = -math.inf
 
 
-@dataclass(frozen=True, slots=True)
-class Report:
+class Report(NamedTuple):
     """A report to the platform about one lease: an ACK if `started` is None, otherwise a release."""
 
     proof: Proof
@@ -175,9 +174,9 @@ class Book:
         held = self._held.get(delivery_id)
         if held is not None and lease.proof.epoch <= held.lease.proof.epoch:
             return
-        self._count(received=1)
+        self._counts["received"] += 1
         if held is not None:
-            self._count(superseded=1)
+            self._counts["superseded"] += 1
             self._withdraw(held.lease.proof)
             self._carried -= held.session != self.session
             held.lease, held.session = lease, self.session
@@ -188,7 +187,7 @@ class Book:
             self._held[delivery_id] = Held(lease, Stage.FINISHED, self.session)
             self._owe(Report(lease.proof))
         elif not self.taking or len(self._held) >= self.concurrency + self.prefetch:
-            self._count(released=1)
+            self._counts["released"] += 1
             self._owe(Report(lease.proof, started=False))
         else:
             self._waiting[delivery_id] = self._held[delivery_id] = Held(lease, Stage.WAITING, self.session)
@@ -196,7 +195,7 @@ class Book:
 
     def reject(self, proof: Proof) -> None:
         """Add a lease whose event is invalid."""
-        self._count(received=1, invalid=1)
+        self._counts.update(received=1, invalid=1)
         self._owe(Report(proof, started=True))
 
     def start(self, now: float) -> Held | None:
@@ -238,14 +237,14 @@ class Book:
         """Record that the handler has raised. The delivery comes again when its lease ends."""
         self.running -= 1
         self._forget(held)
-        self._count(failed=1)
+        self._counts["failed"] += 1
         self._owe(Report(held.lease.proof, started=True))
 
     def withdraw(self, held: Held) -> None:
         """Give back a delivery whose handler was never called or has done nothing: it loses no attempt."""
         self.running -= 1
         self._forget(held)
-        self._count(released=1)
+        self._counts["released"] += 1
         self._owe(Report(held.lease.proof, started=False))
 
     def expire(self, now: float) -> None:
@@ -265,28 +264,33 @@ class Book:
             give_back or not report.gives_back for report in self._unsent.values()
         )
 
-    def batch(self, size: int, *, give_back: bool) -> tuple[Report, ...]:
-        """Return the next reports, oldest first: at most `size`, either only ACKs or only releases.
+    def batch(self, size: int, *, give_back: bool, acks: int = 0) -> tuple[Report, ...]:
+        """Return the next reports, oldest first: only ACKs or only releases, at most `size`, or else `acks` ACKs.
 
         With `give_back` false, this leaves out reports after which the platform could deliver again at once.
         """
         ready = [report for report in self._unsent.values() if give_back or not report.gives_back]
+        if acks and ready and ready[0].started is None:
+            size = acks
         batch = tuple(report for report in ready if (report.started is None) == (ready[0].started is None))[:size]
         for report in batch:
             self._sent[report.key] = self._unsent.pop(report.key)
         return batch
 
-    def settle(self, verdicts: Sequence[Verdict]) -> list[Verdict]:
-        """Record the verdicts for reports that were sent. Return refusals that are still relevant."""
+    def settle(self, verdicts: Sequence[Verdict], sent: Sequence[Report] = ()) -> list[Verdict]:
+        """Record verdicts. ACKs in `sent` that have none were accepted. Return refusals that are still relevant."""
         refused = []
         for verdict in verdicts:
             report = self._sent.pop((verdict.delivery_id, verdict.epoch), None)
             if report is None:
                 continue
             if report.started is None:
-                self._settle_ack(verdict)
+                self._settle_ack(verdict.delivery_id, verdict.code)
             if verdict.disposition is Disposition.REFUSED:
                 refused.append(verdict)
+        for report in sent:
+            if self._sent.pop(report.key, None) is not None:
+                self._settle_ack(report.proof.delivery_id, None)
         return refused
 
     def lost(self) -> None:
@@ -298,19 +302,19 @@ class Book:
 
     def reconnected(self) -> None:
         """Count a connection after the first."""
-        self._count(reconnects=1)
+        self._counts["reconnects"] += 1
 
-    def _settle_ack(self, verdict: Verdict) -> None:
-        held = self._held[verdict.delivery_id]
+    def _settle_ack(self, delivery_id: str, refusal: str | None) -> None:
+        held = self._held[delivery_id]
         self._forget(held)
         assert held.stage is Stage.FINISHED, "only finished deliveries have an ACK, and a new lease removes it"
-        if verdict.disposition is Disposition.ACKED:
-            self._count(acknowledged=1)
-            self._finished.pop(verdict.delivery_id, None)
+        if refusal is None:
+            self._counts["acknowledged"] += 1
+            self._finished.pop(delivery_id, None)
             return
-        self._count(refused=1)
-        if verdict.code == ErrorCode.STALE_EPOCH:
-            self._remember(verdict.delivery_id)
+        self._counts["refused"] += 1
+        if refusal == ErrorCode.STALE_EPOCH:
+            self._remember(delivery_id)
 
     def _withdraw(self, proof: Proof) -> None:
         """Remove the reports about a lease that a newer one has replaced. Later verdicts on it are ignored."""
@@ -321,7 +325,7 @@ class Book:
         for held in waiting:
             del self._waiting[held.lease.proof.delivery_id]
             self._forget(held)
-            self._count(released=1)
+            self._counts["released"] += 1
             self._owe(Report(held.lease.proof, started=False))
 
     def _forget(self, held: Held) -> None:
@@ -335,7 +339,3 @@ class Book:
         self._finished[delivery_id] = None
         if len(self._finished) > FINISHED_REMEMBERED:
             self._finished.popitem(last=False)
-
-    def _count(self, **more: int) -> None:
-        for name, number in more.items():
-            self._counts[name] += number

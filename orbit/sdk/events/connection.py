@@ -19,7 +19,8 @@ from orbit.protocol.events.frames import (
     Renew,
     Welcome,
 )
-from orbit.protocol.events.verdicts import Verdict, Verdicts
+from orbit.protocol.events.leases import DeliverySet, SetAck
+from orbit.protocol.events.verdicts import Refusals, Verdict, Verdicts
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
 from orbit.protocol.session.machine import Push
@@ -34,10 +35,14 @@ RENEWED_AFTER_SHARE: Final = 1 / 3
 class EventConnection:
     """One consumer's connection. `read()` must run while it is used. Errors are those of `Conversation`."""
 
-    def __init__(self, channel: Channel, limits: Limits, on_delivery: Callable[[Delivery, float, float], None]) -> None:
-        """The reader calls `on_delivery(delivery, deadline, renew_at)` for each delivery. It must not raise."""
+    def __init__(
+        self, channel: Channel, limits: Limits, on_set: Callable[[Sequence[Delivery], float, float], None]
+    ) -> None:
+        """The reader calls `on_set(deliveries, deadline, renew_at)` for each set. It must not raise."""
         self._limits = limits
-        self._on_delivery = on_delivery
+        self._on_set = on_set
+        self.sets = False
+        """Whether the node knows sets."""
         self._conversation = Conversation(channel, VOCABULARY, limits, self._take)
         self._sequence = 0
 
@@ -52,17 +57,20 @@ class EventConnection:
     async def hello(self, hello: Hello) -> Welcome:
         """Open the session."""
         welcome: Welcome = await self._conversation.hello(hello)
+        self.sets = welcome.sets
         return welcome
 
-    async def announce(self, capacity: int) -> None:
+    async def announce(self, capacity: int, set_bytes: int) -> None:
         """Announce the capacity. Deliveries arrive after the first answer. Only one call at a time is allowed."""
         self._sequence += 1
-        await self._conversation.request("consumer.capacity", Capacity(sequence=self._sequence, capacity=capacity))
+        body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes if self.sets else 0)
+        await self._conversation.request("consumer.capacity", body)
 
     async def acknowledge(self, proofs: Sequence[Proof]) -> Sequence[Verdict]:
-        """Acknowledge 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
-        verdicts: Verdicts = await self._conversation.request("event.ack", Ack(deliveries=tuple(proofs)))
-        return verdicts.verdicts
+        """Acknowledge 1 to 64 deliveries, or more with `sets`. Those without a verdict are ACKED. Safe to repeat."""
+        ack = (SetAck if self.sets else Ack)(deliveries=tuple(proofs))
+        answer: Refusals | Verdicts = await self._conversation.request("event.ack", ack)
+        return answer.refused if isinstance(answer, Refusals) else answer.verdicts
 
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
@@ -85,7 +93,7 @@ class EventConnection:
         return local_deadline(since, lease_until, server_time, self._limits.local_margin_s), renew_at
 
     def _take(self, push: Push) -> None:
-        delivery: Delivery = push.body
+        several = push.body.deliveries if isinstance(push.body, DeliverySet) else (push.body,)
         # A push has no request from which the lease could be counted; see `grant`. The time in the welcome does not
         # help, because the two clocks drift apart during a long connection.
-        self._on_delivery(delivery, *self._ends(delivery.lease_until, delivery.server_time, lease_clock.now()))
+        self._on_set(several, *self._ends(several[0].lease_until, several[0].server_time, lease_clock.now()))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from orbit.protocol.backoff import reconnect_delay
@@ -16,7 +16,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import Event
 from orbit.protocol.events.frames import CAPACITY_MAX, Held, Hello, Released
-from orbit.protocol.events.verdicts import BATCH_MAX, Disposition, Verdict
+from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX, Disposition, Verdict
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
@@ -24,7 +24,7 @@ from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
 from orbit.sdk.events.book import Book, ConsumerCounts, Key, Lease, Report
 from orbit.sdk.events.connection import EventConnection
-from orbit.sdk.events.handling import Handler, Handling, InvalidDelivery, check
+from orbit.sdk.events.handling import Handler, Handling, InvalidDelivery, SetHandler, check
 from orbit.sdk.events.renewing import keep_renewing
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.session.supervise import Timing, end, supervise, together
@@ -81,7 +81,7 @@ class EventConsumer:
         self,
         client: OrbitClient,
         subscription_id: str,
-        handler: Handler,
+        handler: Handler | SetHandler,
         *,
         concurrency: int = 4,
         prefetch: int = 16,
@@ -98,7 +98,8 @@ class EventConsumer:
             raise InvalidConfiguration(
                 f"concurrency: at least 1, prefetch: at least 0, together at most {CAPACITY_MAX}"
             )
-        check(handler)
+        if not isinstance(handler, SetHandler):
+            check(handler)
         self._client = client
         self._subscription_id = subscription_id
         self._queue_id = client.credentials.queue_id
@@ -275,7 +276,7 @@ class EventConsumer:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
         while True:
             capacity = self._book.capacity
-            await connection.announce(capacity)
+            await connection.announce(capacity, self._handling.handler.held_bytes)
             self._confirmed = capacity
             self._changes.notify()
             beat = lease_clock.now() + self._limits.heartbeat_s
@@ -288,12 +289,13 @@ class EventConsumer:
             least = BATCH_MAX if self._under_way else 1
             return self._book.has_batch(give_back=self._may_give_back(), least=least)
 
+        acks = SET_MAX if connection.sets else BATCH_MAX
         slots = asyncio.Semaphore(REPORTS_IN_FLIGHT)
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._changes.until(due)
                 await slots.acquire()
-                if batch := self._book.batch(BATCH_MAX, give_back=self._may_give_back()):
+                if batch := self._book.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())
                 else:
                     slots.release()
@@ -325,7 +327,7 @@ class EventConsumer:
                 break
             await self._timing.sleep(reconnect_delay(failures, self._timing.jitter()))
             failures += 1
-        for verdict in self._book.settle(verdicts):
+        for verdict in self._book.settle(verdicts, batch):
             _log.warning(
                 "delivery %s epoch %d: the platform refused the report: %s",
                 verdict.delivery_id,
@@ -338,17 +340,18 @@ class EventConsumer:
         self._under_way.discard(report)
         self._changes.notify()
 
-    def _take(self, delivery: event_frames.Delivery, deadline: float, renew_at: float) -> None:
-        try:
-            event = Event.parse(delivery.event, limits=self._limits)
-            if event.queue_id != self._queue_id:
-                raise InvalidValue("event.queue_id", "must be the queue of the subscription")
-        except (InvalidJSON, InvalidValue) as error:
-            self._book.reject(delivery.proof)
-            self._handling.invalid(self._on_invalid, delivery, error)
-        else:
-            lease_s = (delivery.lease_until - delivery.server_time).total_seconds()
-            reserve_s = min(START_RESERVE_S, lease_s * START_RESERVE_SHARE)
+    def _take(self, deliveries: Sequence[event_frames.Delivery], deadline: float, renew_at: float) -> None:
+        lease_s = (deliveries[0].lease_until - deliveries[0].server_time).total_seconds()
+        reserve_s = min(START_RESERVE_S, lease_s * START_RESERVE_SHARE)
+        for delivery in deliveries:
+            try:
+                event = Event.parse(delivery.event, limits=self._limits)
+                if event.queue_id != self._queue_id:
+                    raise InvalidValue("event.queue_id", "must be the queue of the subscription")
+            except (InvalidJSON, InvalidValue) as error:
+                self._book.reject(delivery.proof)
+                self._handling.invalid(self._on_invalid, delivery, error)
+                continue
             self._book.take(
                 Lease(
                     proof=delivery.proof,

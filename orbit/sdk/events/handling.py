@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeAlias
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from orbit import tracing
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import Event
 from orbit.protocol.json import strict
-from orbit.protocol.json.values import parse_id
+from orbit.protocol.json.values import COUNT_MAX, parse_id
+from orbit.protocol.trace import TraceContext
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidConfiguration, Unavailable
 from orbit.sdk.events.book import Book, Held
@@ -43,6 +45,7 @@ class Delivery:
     attempt: int
     attempt_budget: int
     deadline: float
+    trace: TraceContext | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +72,21 @@ class Postponed(Exception):
 
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]
 
+End: TypeAlias = Callable[[Iterable[Delivery], BaseException | None], None]
+"""Ends deliveries of a set, as if a `Handler` had returned for each (None) or raised this exception."""
+
 DEFINE: Final = "define it with `async def`"
+
+
+class SetHandler(NamedTuple):
+    """`handle` gets up to `size` deliveries, and ends each as soon as it can. Those that it leaves have failed.
+
+    No more arrive while the consumer holds `held_bytes` of events.
+    """
+
+    handle: Callable[[Sequence[Delivery], End], Awaitable[None]]
+    size: int
+    held_bytes: int = COUNT_MAX
 
 
 def check(handler: object) -> None:
@@ -84,7 +101,7 @@ class Handling:
     def __init__(
         self,
         book: Book,
-        handler: Handler,
+        handler: Handler | SetHandler,
         changed: Callable[[], None],
         pause: Callable[[], None],
         *,
@@ -92,7 +109,7 @@ class Handling:
     ) -> None:
         self._book = book
         self._subscription_id = subscription_id
-        self._handler = handler
+        self.handler = handler if isinstance(handler, SetHandler) else SetHandler(partial(self._one, handler), 1)
         self._changed = changed
         self._pause = pause
         self._process = os.getpid()
@@ -103,9 +120,9 @@ class Handling:
 
     def look(self) -> None:
         """Start deliveries, give back those that have waited too long, and repeat this when the next one has."""
-        now = lease_clock.now()
-        while (held := self._book.start(now)) is not None:
-            task = asyncio.create_task(self._handle(held), name=f"orbit-handler-{held.lease.proof.delivery_id}")
+        ready = iter(partial(self._book.start, lease_clock.now()), None)
+        while held := {one.lease.proof.delivery_id: one for one in islice(ready, self.handler.size)}:
+            task = asyncio.create_task(self._handle(held), name=f"orbit-handler-{next(iter(held))}")
             self._tasks.add(task)
             task.add_done_callback(partial(self._ended, held))
         start_by = self._book.next_start_by
@@ -153,57 +170,60 @@ class Handling:
         except BaseException as failure:  # noqa: BLE001 - this is the caller's code, and the reader must continue
             _log.error("delivery %s: on_invalid raised %s", invalid.delivery_id, class_name(failure))
 
-    async def _handle(self, held: Held) -> None:
-        lease = held.lease
-        delivery = Delivery(
-            delivery_id=lease.proof.delivery_id,
-            event=lease.event,
-            attempt=lease.attempt,
-            attempt_budget=lease.attempt_budget,
-            deadline=lease_clock.to_monotonic(lease.deadline),
-        )
-        try:
-            with tracing.delivery(lease.event, self._subscription_id, lease.trace):
-                await self._call(delivery)
-        except Postponed as error:
-            leave_child(self._process, error)
-            self._book.withdraw(held)
-        except BaseException as error:  # noqa: BLE001 - otherwise SystemExit would stop the event loop
-            leave_child(self._process, error)
-            unavailable = all(is_a(one, Unavailable) for one in members(error))
-            if unavailable and not _had_started(error):
-                self._book.withdraw(held)
-            else:
-                self._book.fail(held)
-            # The pause has a line of its own, so that an outage does not have one for each event in hand.
-            _log.log(
-                logging.DEBUG if unavailable else logging.WARNING,
-                "delivery %s: the handler raised %s at %s",
-                delivery.delivery_id,
-                class_name(error),
-                line_of(error),
+    async def _handle(self, held: dict[str, Held]) -> None:
+        ahead_s = lease_clock.to_monotonic(0.0)
+        deliveries = [
+            Delivery(
+                delivery_id=delivery_id,
+                event=one.lease.event,
+                attempt=one.lease.attempt,
+                attempt_budget=one.lease.attempt_budget,
+                deadline=one.lease.deadline + ahead_s,
+                trace=one.lease.trace,
             )
-            if unavailable:
-                self._pause()
-        else:
-            leave_child(self._process)
-            self._book.finish(held)
-        finally:
-            self.look()
-            self._changed()
+            for delivery_id, one in held.items()
+        ]
+        try:
+            await self.handler.handle(deliveries, partial(self._end, held))
+            if held:
+                raise RuntimeError("the handler has not ended all its deliveries")
+        except BaseException as error:  # noqa: BLE001 - otherwise SystemExit would stop the event loop
+            left = [one for one in deliveries if one.delivery_id in held]
+            self._end(held, left, error)
+            # A pause has a line of its own, so that an outage does not have one for each event in hand.
+            level = logging.DEBUG if all(is_a(one, Unavailable) for one in members(error)) else logging.WARNING
+            for name in (one.delivery_id for one in left):
+                _log.log(level, "delivery %s: the handler raised %s at %s", name, class_name(error), line_of(error))
 
-    async def _call(self, delivery: Delivery) -> None:
-        answer = self._handler(delivery)
-        if not is_awaitable(answer):
-            _log.error("the handler for events returned nothing to await: %s", DEFINE)
-            raise TypeError
-        await answer
+    async def _one(self, handler: Handler, deliveries: Sequence[Delivery], end: End) -> None:
+        (delivery,) = deliveries
+        with tracing.delivery(delivery.event, self._subscription_id, delivery.trace):
+            answer = handler(delivery)
+            if not is_awaitable(answer):
+                _log.error("the handler for events returned nothing to await: %s", DEFINE)
+                raise TypeError
+            await answer
+        end(deliveries, None)
 
-    def _ended(self, held: Held, task: asyncio.Task[None]) -> None:
+    def _end(self, held: dict[str, Held], deliveries: Iterable[Delivery], error: BaseException | None) -> None:
+        leave_child(self._process, error)
+        step, unavailable = self._book.finish if error is None else self._book.withdraw, False
+        if error is not None and not is_a(error, Postponed):
+            unavailable = all(is_a(one, Unavailable) for one in members(error))
+            if not unavailable or _had_started(error):
+                step = self._book.fail
+        for one in deliveries:
+            step(held.pop(one.delivery_id))
+        if unavailable:
+            self._pause()
+        self.look()
+        self._changed()
+
+    def _ended(self, held: dict[str, Held], task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        # This is only true if the task was cancelled before its first step. Otherwise `_handle` catches everything.
-        if task.cancelled():
-            self._book.withdraw(held)
+        # Only a task that was cancelled before its first step leaves any. Otherwise `_handle` catches everything.
+        for one in held.values():
+            self._book.withdraw(one)
             self._changed()
 
     def _late(self) -> None:

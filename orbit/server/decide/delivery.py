@@ -31,7 +31,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from heapq import merge
-from itertools import islice
+from itertools import accumulate, islice
 from types import MappingProxyType
 from typing import Final, TypeVar
 
@@ -150,6 +150,12 @@ def claimable(
     return tuple(islice(merge(tried, islice(untried, free)), max(0, room)))
 
 
+def fitting(sizes: Iterable[int], frame_bytes: int) -> int:
+    """Return how many events of these sizes go into the next frame. The first always does, even if it is too large."""
+    envelope, head = 512, 192
+    return max(1, sum(total <= frame_bytes - envelope for total in accumulate(size + head for size in sizes)))
+
+
 def lease_over(attempts: int, attempt_budget: int) -> Step:
     """Decide the next state of a delivery whose lease has expired."""
     return Step.EXPIRE if attempts >= attempt_budget else Step.LAPSE
@@ -166,11 +172,6 @@ def acknowledge(proofs: Iterable[Proof], deliveries: Mapping[str, Facts], *, sub
         return _acked(proof, _after(facts, Step.ACKNOWLEDGE)), Step.ACKNOWLEDGE
 
     return _rule(((proof, proof) for proof in proofs), deliveries, subscription_id, judge)
-
-
-def acked(proof: Proof, acked_at: datetime) -> Verdict:
-    """Return the verdict for a proof whose delivery was still leased with it, and is now acknowledged."""
-    return replace(_verdict(proof, Disposition.ACKED), acked_at=acked_at)
 
 
 def release(releases: Iterable[Released], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Ruling:
@@ -305,4 +306,6 @@ def _refused(proof: Proof, code: ErrorCode) -> Verdict:
 
 def _acked(proof: Proof, facts: Facts) -> Verdict:
     assert facts.acked_at is not None, "every acknowledged delivery has it"
-    return acked(proof, facts.acked_at)
+    return Verdict(
+        delivery_id=proof.delivery_id, epoch=proof.epoch, disposition=Disposition.ACKED, acked_at=facts.acked_at
+    )

@@ -37,8 +37,6 @@ _D: Final = deliveries.c
 NOW: Final[ColumnClause[Any]] = literal_column("UTC_TIMESTAMP(6)")
 """The database's time at the start of the statement."""
 
-DIGEST_LENGTH: Final = 64
-
 
 def _chosen() -> Any:
     return _D.delivery_no.in_(bindparam("delivery_nos", expanding=True))
@@ -142,38 +140,31 @@ LEASE: Final = compile_statement(
             _D.state: _state(TRANSITIONS[DeliveryState.PENDING, Step.LEASE]),
             _D.attempts: _D.attempts + literal_column("1"),
             _D.epoch: _D.epoch + literal_column("1"),
-            # Find the digest by the position of the delivery in the list, so that one statement works for any number.
-            _D.lease_secret_sha256: func.substring(
-                bindparam("digests"),
-                literal_column(str(DIGEST_LENGTH)) * func.find_in_set(_D.delivery_no, bindparam("places"))
-                - literal_column(str(DIGEST_LENGTH - 1)),
-                literal_column(str(DIGEST_LENGTH)),
-            ),
+            _D.lease_secret_sha256: bindparam("digest"),
             _D.consumer_id: bindparam("the_consumer_id"),
             _D.spent: literal_column("0"),
-            _D.lease_until: func.timestampadd(text("MICROSECOND"), bindparam("lease_us"), NOW),
-            _D.updated_at: NOW,
+            _D.lease_until: bindparam("end"),
+            _D.updated_at: bindparam("now"),
         }
     )
 )
-"""`places` has the numbers, separated by commas. `digests` has the digests of their secrets, without separators."""
 
-LEASED: Final = compile_statement(
+_SIZE: Final = func.length(events.c.event)
+CONTENTS: Final = compile_statement(
     select(
         _D.delivery_no,
         _D.delivery_id,
         _D.epoch,
         _D.attempts,
         _D.attempt_budget,
-        _D.lease_until,
-        NOW,
-        events.c.event,
         events.c.trace_context,
+        _SIZE,
+        func.if_(bindparam("largest") >= _SIZE, events.c.event, null()),
     )
     .join_from(deliveries, events, _D.event_id == events.c.event_id)
     .where(_chosen())
-    .order_by(_D.delivery_no)
 )
+"""What a lease sends. Events of more than `largest` bytes are NULL, so that the answer has a bound."""
 
 # Proofs, sweeping, grants.
 FIND: Final = compile_statement(
@@ -226,16 +217,12 @@ ACKNOWLEDGE_LEASED: Final = compile_statement(
     .where(
         _chosen(),
         _D.state == _state(DeliveryState.LEASED),
-        _D.epoch == bindparam("epoch"),
         # A number is not enough. After a failover or a restore that has lost the last changes, MySQL uses it again.
-        _D.lease_secret_sha256.in_(bindparam("digests", expanding=True)),
+        _D.lease_secret_sha256 == bindparam("digest"),
     )
     .values({_D.state: _state(DeliveryState.ACKED), _D.acked_at: NOW, _D.updated_at: NOW})
 )
-"""The same without reading the rows first, if they are still leased with this epoch and these secrets. Compare the
-number of rows."""
-
-ACKED_AT: Final = compile_statement(select(_D.acked_at).where(_D.delivery_no == bindparam("delivery_no")))
+"""The same without reading the rows first, if they are still leased with this secret. Compare the row count."""
 
 GIVE_BACK: Final = compile_statement(
     update(deliveries)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from receiver.consume import CONCURRENCY
+from receiver.consume import TRANSACTIONS
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
 
-HANDLERS = CONCURRENCY
+HANDLERS = TRANSACTIONS
 WAITING = 16
 
 
@@ -52,6 +52,9 @@ async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
         )
         process.send(signal.SIGTERM)
         await process.logged(message("draining"))
+        await until_deliveries(
+            platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows].count("PENDING") == WAITING
+        )
         # Two transactions end within the drain, two never do.
         for event_id in at_gate[:2]:
             (gates / event_id).touch()

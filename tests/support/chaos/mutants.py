@@ -24,11 +24,11 @@ from receiver.inbox.outcome import Applied
 from receiver.inbox.policy import CALL_S
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import INSERT_INBOX, SELECT_RECORDED
+from receiver.inbox.store import Store
 from receiver.settings import load_consume, load_dsn
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from orbit.sdk import Delivery
 
 
 Connection: TypeAlias = "pymysql.Connection[pymysql.cursors.Cursor]"
@@ -51,6 +51,8 @@ _log: Final = get_logger("tests.mutant")
 
 class HandWritten(GroupedStore):
     """One transaction and one connection for each event. It is for tasks with one event each."""
+
+    apply_set = Store.apply_set
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
@@ -180,9 +182,10 @@ class StoresNoEvent(HandWritten):
 class DropsRedelivered(Receiver):
     """Takes an event that is delivered again for one that is known."""
 
-    async def __call__(self, delivery: Delivery) -> None:
-        if delivery.attempt == 1:
-            await super().__call__(delivery)
+    async def __call__(self, deliveries, end):
+        end([one for one in deliveries if one.attempt > 1], None)
+        if new := [one for one in deliveries if one.attempt == 1]:
+            await super().__call__(new, end)
 
 
 async def _no_check(_: object) -> None:

@@ -45,4 +45,5 @@ def check_frame(subprotocol: str, sender: Literal["client", "server"], data: str
     frame: Any = json.loads(data)
     assert _VALIDATORS[subprotocol, sender].is_valid(frame), f"{frame.get('type')}: the schema does not accept it"
     if frame["type"] == "event.deliver":
-        assert _EVENT.is_valid(frame["body"]["event"]), "the schema does not accept the event"
+        for event in frame["body"].get("events") or [frame["body"]["event"]]:
+            assert _EVENT.is_valid(event), "the schema does not accept the event"

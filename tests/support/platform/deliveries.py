@@ -16,6 +16,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.protocol.events.frames import Ack, Delivery, Proof, Release, Released
+from orbit.protocol.events.leases import SetAck
 from orbit.protocol.events.verdicts import Verdict
 from orbit.protocol.http.tasks import CreateSubscription, EventType, SubmitTask
 from orbit.protocol.json.values import new_id
@@ -137,8 +138,12 @@ class Shop:
 
     async def ack(self, subscription_id: str, *proofs: Proof) -> list[Verdict]:
         """Acknowledge."""
-        ack = Ack(deliveries=proofs)
-        return list((await deliveries.acknowledge(self.platform, subscription_id, ack, self.given)).verdicts)
+        if self.remembers:
+            answer = await deliveries.acknowledge_sets(self.platform, subscription_id, SetAck(proofs), self.given)
+        # A repetition gets the same verdicts, and this form lists them all.
+        verdicts = (await deliveries.acknowledge(self.platform, subscription_id, Ack(deliveries=proofs))).verdicts
+        assert not self.remembers or answer.refused == tuple(one for one in verdicts if one.code)
+        return list(verdicts)
 
     async def release(self, subscription_id: str, *proofs: Proof, started: bool) -> list[Verdict]:
         """Release all of these, started or not."""

@@ -28,40 +28,45 @@ from receiver.inbox.policy import CALL_S
 from receiver.settings import load, load_consume
 
 if TYPE_CHECKING:
-    from orbit.protocol.events.event import Event
-    from receiver.inbox.outcome import Applied
+    pass
 
 _log = get_logger("tests.point")
 
 
 class HoldAfterCommit(GroupedStore):
-    """Logs that the event is committed, and never returns."""
+    """Logs that the events are committed, and never says so."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
-        applied = await super().apply(event, budget_s=budget_s, alone=alone)
-        _log.info("held after commit", event_id=event.event_id, grouped=self.tally.largest)
+    async def apply_set(self, events, decided, **terms):
+        def hold(positions, verdict):
+            assert not isinstance(verdict, Exception)
+            for one in positions:
+                _log.info("held after commit", event_id=events[one].event_id, grouped=self.tally.largest)
+
+        await super().apply_set(events, hold, **terms)
         await asyncio.Event().wait()
-        return applied
 
 
 class Gated(GroupedStore):
-    """Logs that it has an event, and waits for the file before the transaction."""
+    """Logs the events of a transaction, and waits for the file of the first."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
-        gate = Path(os.environ["GATE"], event.event_id)
-        _log.info("at the gate", event_id=event.event_id)
-        while not gate.exists():
+    async def _store(self, records, deadline, calls):
+        for record in records:
+            _log.info("at the gate", event_id=record.event_id)
+        while not Path(os.environ["GATE"], records[0].event_id).exists():
             await asyncio.sleep(0.02)
-        return await super().apply(event, budget_s=budget_s, alone=alone)
+        return await super()._store(records, asyncio.get_running_loop().time() + CALL_S, calls)
+
+    async def apply_set(self, events, decided, **terms):
+        await super().apply_set(events, decided, **terms | {"alone": True})
 
 
 class Deadly(GroupedStore):
     """Kills the process when it gets one task's event."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
-        if event.task_id == os.environ["DEADLY"]:
+    async def apply_set(self, events, decided, **terms):
+        if any(event.task_id == os.environ["DEADLY"] for event in events):
             os.kill(os.getpid(), signal.SIGKILL)
-        return await super().apply(event, budget_s=budget_s, alone=alone)
+        await super().apply_set(events, decided, **terms)
 
 
 class WithStranger(Demo):

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
+from receiver.inbox.store import Store
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -25,6 +26,8 @@ TOO_LONG = NotCommitted(1406, Kind.DATA, Stage.WORKING)
 class Scripted:
     """Answers each call with the next entry, and keeps the budgets of the calls. Without an entry, it waits for
     ever."""
+
+    apply_set = Store.apply_set
 
     def __init__(self, *answers: Applied | Exception) -> None:
         self._answers = list(answers)

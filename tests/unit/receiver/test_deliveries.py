@@ -43,13 +43,22 @@ def receiver_of(script: Scripted, *, draining: bool = False, outage: Outage | No
     return Receiver(cast("Store", script), draining=asked, outage=outage or Outage())
 
 
+async def one(receiver, given):
+    ends = []
+    await receiver([given], lambda *end: ends.append(end))
+    ((those, error),) = ends
+    assert those == [given]
+    if error is not None:
+        raise error
+
+
 async def handle(receiver: Receiver) -> tuple[BaseException | None, list[Any]]:
     """Handle one delivery: what was raised, and the lines that end the event."""
     raised: BaseException | None = None
     with own_logs() as lines:
         try:
             async with asyncio.timeout(10):
-                await receiver(delivery())
+                await one(receiver, delivery())
         except (EventRefused, Undecided, Unavailable) as error:
             raised = error
     others = {"trying event again", "commit unconfirmed", "database unavailable"}
@@ -148,7 +157,7 @@ async def test_an_outage_is_said_once_however_many_events_were_in_hand(failure: 
     with own_logs() as lines:
         for _ in range(3):
             with pytest.raises(Unavailable):
-                await receiver(delivery())
+                await one(receiver, delivery())
     assert [line["event"] for line in lines if line["log_level"] != "debug"] == [
         "event unavailable",
         "database unavailable",
@@ -173,7 +182,7 @@ async def test_an_event_that_the_platform_will_not_send_again_is_counted(
 ) -> None:
     receiver = receiver_of(Scripted(*[answer] * 3))
     with suppress(EventRefused, Undecided, Unavailable):
-        await receiver(replace(delivery(), attempt=attempt))
+        await one(receiver, replace(delivery(), attempt=attempt))
     assert receiver.tally.last_attempts == receiver.tally.attempts_left.counts[0] == given_up
 
 
@@ -191,7 +200,7 @@ async def test_a_cancelled_handler_says_what_became_of_its_event(answers: list[E
     script = Scripted(*answers)
     receiver = receiver_of(script)
     with own_logs() as lines:
-        task = asyncio.ensure_future(receiver(delivery()))
+        task = asyncio.ensure_future(one(receiver, delivery()))
         async with asyncio.timeout(10):
             while len(script.budgets) <= len(answers):
                 await asyncio.sleep(0)

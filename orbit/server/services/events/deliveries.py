@@ -8,16 +8,17 @@ reported again gets the same answer. Database errors are raised unchanged.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Raw
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.protocol.events.frames import Ack, Delivery, Held, Proof, Release, Renew
-from orbit.protocol.events.verdicts import Verdict, Verdicts
+from orbit.protocol.events.leases import SetAck
+from orbit.protocol.events.verdicts import Refusals, Verdict, Verdicts
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import Secret
 from orbit.protocol.trace import TraceContext
@@ -31,12 +32,16 @@ from orbit.server.wake import subscription_key, window_key
 if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
 
 FIND_OUT_S: Final = 1.0
 """How long to ask for the outcome of a claim whose COMMIT got no answer. After that, its leases just end."""
 
-_MICROSECONDS: Final = 1_000_000
+READ_FRAMES: Final = 4
+"""A claim reads at most so many frames' worth of events before it knows which of them fit into one."""
+QUICK_SETS: Final = 8
+"""An acknowledgement of more sets reads its rows, which then needs fewer statements."""
 
 
 class _Changed(Exception):
@@ -51,8 +56,7 @@ class Opened:
     now: datetime
 
 
-@dataclass(frozen=True, slots=True)
-class Given:
+class Given(NamedTuple):
     """What a node remembers about a delivery that it gave to a consumer: its number, and the proof of its lease.
 
     `number` is None for a delivery that was leased as it was created. `ends` is when its lease has certainly ended, on
@@ -62,19 +66,22 @@ class Given:
     number: int | None
     proof: Proof
     ends: float
+    size: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
     """The deliveries of one claim, and the number of each in the database.
 
-    `more` is true if there are probably others. `window_left` is the number of free places in the window.
+    `more` is true if there are probably others. `window_left` is the number of free places in the window. `full`
+    is true if no other would have fitted into the frame.
     """
 
     deliveries: Sequence[Delivery] = ()
     numbers: Sequence[int] = ()
     more: bool = False
     window_left: int = 0
+    full: bool = False
 
 
 async def open_subscription(platform: Platform, caller: Caller, subscription_id: str) -> Opened:
@@ -120,7 +127,7 @@ async def claim(
     room: int,
     leasing: Callable[[Sequence[Delivery]], None] = lambda _: None,
 ) -> Claimed:
-    """Lease the oldest available deliveries of a subscription, at most `room` and `Limits.delivery_batch`.
+    """Lease the oldest available deliveries as one set: at most `room`, `Limits.delivery_batch`, and one frame.
 
     There are none if all are taken, if the window is full, or if the subscription is paused. There is at most one lost
     delivery, and none if the consumer still has one (see `decide.delivery`).
@@ -150,15 +157,17 @@ async def claim(
             lost = []
         tried = sorted([*tried, *lost])
         window, in_window = locked.rows[0][1], found[sql.IN_WINDOW][0]
-        numbers = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
-        leased = await _lease(tx, consumer_id, numbers, limits.delivery_lease_s) if numbers else []
-        leasing(leased)
+        wanted = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
+        leased = await _lease(tx, consumer_id, wanted, limits) if wanted else {}
+        numbers = tuple(leased)
         claimed = Claimed(
-            leased,
+            list(leased.values()),
             numbers,
             more=len(numbers) == limit or len(numbers) < len(claimable.rows) - 1,  # one row has the window's count
             window_left=window - in_window - len(set(numbers).intersection(untried)),
+            full=len(numbers) < len(wanted),
         )
+        leasing(claimed.deliveries)
         return claimed
 
     try:
@@ -219,41 +228,38 @@ def _leased_with(proof: Proof, facts: Facts | None) -> bool:
     return proof.lease_secret.matches(facts.lease_secret_sha256) and facts.now < facts.lease_until
 
 
-async def _lease(tx: Transaction, consumer_id: str, numbers: Sequence[int], lease_s: float) -> list[Delivery]:
-    secrets = {number: Secret.new() for number in numbers}
-    lease: dict[str, Parameter] = {
-        "delivery_nos": list(numbers),
-        "the_consumer_id": consumer_id,
-        "places": ",".join(str(number) for number in numbers),
-        "digests": "".join(secrets[number].digest() for number in numbers),
-        "lease_us": int(lease_s * _MICROSECONDS),
-    }
-    _, leased = await tx.together((sql.LEASE, lease), (sql.LEASED, {"delivery_nos": list(numbers)}))
-    return [
-        Delivery(
-            proof=Proof(delivery_id=delivery_id, epoch=epoch, lease_secret=secrets[number]),
-            attempt=attempts,
+async def _lease(tx: Transaction, consumer_id: str, numbers: Sequence[int], limits: Limits) -> dict[int, Delivery]:
+    """Lease as many of these locked deliveries as fit into a frame."""
+    largest = READ_FRAMES * limits.frame_bytes // len(numbers)
+    read, clock = await tx.together(
+        (sql.CONTENTS, {"delivery_nos": list(numbers), "largest": largest}), (sql.CLOCK, {})
+    )
+    rows = sorted(read.rows)
+    del rows[decide.fitting((size + 2 * len(trace or "") for *_, trace, size, _ in rows), limits.frame_bytes) :]
+    chosen: dict[str, Parameter] = {"delivery_nos": [row[0] for row in rows]}
+    if any(row[-1] is None for row in rows):
+        rows = sorted(await tx.fetch(sql.CONTENTS, {**chosen, "largest": max(row[-2] for row in rows)}))
+    secret, now = Secret.new(), clock.rows[0][0].replace(tzinfo=UTC)
+    end = now + timedelta(seconds=limits.delivery_lease_s)
+    await tx.execute(
+        sql.LEASE, {**chosen, "the_consumer_id": consumer_id, "digest": secret.digest(), "now": now, "end": end}
+    )
+    return {
+        number: Delivery(
+            proof=Proof(delivery_id=delivery_id, epoch=epoch + 1, lease_secret=secret),
+            attempt=attempts + 1,
             attempt_budget=budget,
-            lease_until=lease_until.replace(tzinfo=UTC),
-            server_time=now.replace(tzinfo=UTC),
+            lease_until=end,
+            server_time=now,
             event=Raw(event.encode()),
             trace=TraceContext.of_text(trace),
         )
-        for number, delivery_id, epoch, attempts, budget, lease_until, now, event, trace in leased.rows
-    ]
+        for number, delivery_id, epoch, attempts, budget, trace, _, event in rows
+    }
 
 
-async def acknowledge(
-    platform: Platform, subscription_id: str, ack: Ack, given: Mapping[tuple[str, int], Given] = MappingProxyType({})
-) -> Verdicts:
-    """Acknowledge deliveries. Return one verdict for each proof, in order.
-
-    `given` has deliveries of this subscription that this node has leased, by id and epoch. If it has all of them, and
-    their leases are still the newest, this needs two round trips and no decision.
-    """
-    if verdicts := await _acknowledge_leased(platform, ack.deliveries, given):
-        platform.wake.notify(window_key(subscription_id))
-        return verdicts
+async def acknowledge(platform: Platform, subscription_id: str, ack: Ack | SetAck) -> Verdicts:
+    """Acknowledge deliveries. Return one verdict for each proof, in order."""
 
     def judge(rows: dict[str, Facts]) -> Ruling:
         return decide.acknowledge(ack.deliveries, rows, subscription_id=subscription_id)
@@ -261,38 +267,33 @@ async def acknowledge(
     return await _settle(platform, subscription_id, ack.deliveries, judge)
 
 
-async def _acknowledge_leased(
-    platform: Platform, proofs: Sequence[Proof], given: Mapping[tuple[str, int], Given]
-) -> Verdicts | None:
-    """Acknowledge deliveries that are all leased with these proofs. None if one is not; nothing is changed then."""
-    numbers = set()
-    for proof in proofs:
+async def acknowledge_sets(
+    platform: Platform, subscription_id: str, ack: SetAck, given: Mapping[tuple[str, int], Given]
+) -> Refusals:
+    """Acknowledge deliveries, and return the refusals.
+
+    `given` has deliveries of this subscription that this node has leased, by id and epoch. If it has all of them, and
+    their leases are still the newest, this needs one statement for each set and no decision.
+    """
+    sets: dict[Secret, list[int]] = {}
+    for proof in ack.deliveries:
         known = given.get((proof.delivery_id, proof.epoch))
-        if known is None or known.number is None or known.proof != proof or proof.epoch != proofs[0].epoch:
-            return None
-        numbers.add(known.number)
-    if len(numbers) < len(proofs):
-        return None
-    leased: dict[str, Parameter] = {
-        "delivery_nos": sorted(numbers),
-        "epoch": proofs[0].epoch,
-        "digests": [proof.lease_secret.digest() for proof in proofs],
-    }
+        if known is not None and known.number is not None and known.proof.lease_secret == proof.lease_secret:
+            sets.setdefault(proof.lease_secret, []).append(known.number)
 
-    async def work(tx: Transaction) -> datetime:
-        changed, acked = await tx.together(
-            (sql.ACKNOWLEDGE_LEASED, leased), (sql.ACKED_AT, {"delivery_no": min(numbers)})
-        )
-        if changed.rowcount != len(numbers):
-            raise _Changed
-        acked_at: datetime = acked.rows[0][0]
-        return acked_at.replace(tzinfo=UTC)
+    async def work(tx: Transaction) -> None:
+        for secret, numbers in sets.items():
+            done = await tx.execute(sql.ACKNOWLEDGE_LEASED, {"delivery_nos": numbers, "digest": secret.digest()})
+            if done.rowcount != len(numbers):
+                raise _Changed
 
-    try:
-        acked_at = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
-    except _Changed:
-        return None
-    return Verdicts(verdicts=tuple(decide.acked(proof, acked_at) for proof in proofs))
+    if len(sets) <= QUICK_SETS and sum(map(len, sets.values())) == len(ack.deliveries):
+        with suppress(_Changed):
+            await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+            platform.wake.notify(window_key(subscription_id))
+            return Refusals()
+    verdicts = (await acknowledge(platform, subscription_id, ack)).verdicts
+    return Refusals(tuple(one for one in verdicts if one.code is not None))
 
 
 async def release(platform: Platform, subscription_id: str, release: Release) -> Verdicts:

@@ -19,16 +19,18 @@ those that it has leased for the connection and not sent.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from msgspec import Raw
 
 from orbit.mysql.errors import DatabaseError
-from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
-from orbit.protocol.events.verdicts import Disposition, Verdicts
+from orbit.protocol.events.leases import DeliverySet, SetAck
+from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.runtime.lease_clock import now
 from orbit.runtime.logs import get_logger
 from orbit.server.services.events import deliveries
@@ -75,6 +77,9 @@ class Consumer:
         self._platform = platform
         self._caller = caller
         self._capacity = 0
+        self._set_bytes = 0
+        self._set_size = platform.limits.delivery_batch
+        """Not many more than have fitted into the last frame, because a claim measures all that it asks for."""
         self._heard_at = now()
         # The outstanding deliveries by id and epoch, in the order in which their leases end.
         self._outstanding: dict[tuple[str, int], Given] = {}
@@ -121,13 +126,19 @@ class Consumer:
                     if self._waiting is not None and self._waiting.taken:
                         await self._waiting.pushed.wait()
                     await reply(self._welcome(capacity.sequence, capacity.capacity))
-                    self._capacity = capacity.capacity
+                    self._capacity, self._set_bytes = capacity.capacity, capacity.set_bytes
                 self._look()
+            case SetAck() as sets:
+                answer = await deliveries.acknowledge_sets(
+                    self._platform, self._subscription_id, sets, self._outstanding
+                )
+                await self._settled(sets.deliveries, answer, reply)
             case Ack() as ack:
-                verdicts = await deliveries.acknowledge(self._platform, self._subscription_id, ack, self._outstanding)
-                await self._settled(verdicts, reply)
+                verdicts = await deliveries.acknowledge(self._platform, self._subscription_id, ack)
+                await self._settled(ack.deliveries, verdicts, reply)
             case Release() as release:
-                await self._settled(await deliveries.release(self._platform, self._subscription_id, release), reply)
+                verdicts = await deliveries.release(self._platform, self._subscription_id, release)
+                await self._settled([one.proof for one in release.deliveries], verdicts, reply)
             case Renew() as renewal:
                 verdicts = await deliveries.renew(self._platform, self._subscription_id, renewal)
                 self._renewed(verdicts)
@@ -202,9 +213,7 @@ class Consumer:
                 return
         if delivery is not None:
             self._window_left -= 1
-            ends = now() + self._platform.limits.delivery_lease_s
-            self._outstanding[delivery.proof.delivery_id, delivery.proof.epoch] = Given(None, delivery.proof, ends)
-            await self._deliver(delivery, push)
+            await self._send([delivery], [None], push)
 
     async def _gather(self, watch: Watch) -> None:
         """If there is a backlog, let a busy consumer finish half of its deliveries before it gets more.
@@ -220,13 +229,13 @@ class Consumer:
 
     def _few_places(self) -> bool:
         """Whether less than half of a full claim is possible now."""
-        most = min(self._capacity, self._platform.limits.delivery_batch, self._window_left + len(self._outstanding))
+        most = min(self._capacity, self._set_size, self._window_left + len(self._outstanding))
         return 2 * min(self._credit(), self._window_left) < most
 
     async def _round(self, push: Push) -> bool:
         """Claim and push once. Return whether there may be more deliveries now."""
         async with self._pushing:
-            credit = self._credit()
+            credit = min(self._credit(), self._set_size)
             self._more = True  # unless the claim shows that there are none
             if credit < 1 or self._silent() or self._platform.draining.is_set():
                 return False
@@ -239,15 +248,28 @@ class Consumer:
                 self._release_unsent()  # an unconfirmed COMMIT may have leased them
                 return False
             self._more, self._window_left = claimed.more, claimed.window_left
-            # Counted from after the claim, a lease ends slightly too late.
-            claimed_at = now()
-            ends = claimed_at + self._platform.limits.delivery_lease_s
-            for one, number in zip(claimed.deliveries, claimed.numbers, strict=True):
-                self._outstanding[one.proof.delivery_id, one.proof.epoch] = Given(number, one.proof, ends)
-            for one in claimed.deliveries:
-                # If the consumer reads slowly, the last ones wait here.
-                await self._deliver(_aged(one, now() - claimed_at), push)
-            return len(claimed.deliveries) == min(credit, self._platform.limits.delivery_batch)
+            wanted = 2 * (len(claimed.deliveries) if claimed.full else self._set_size)
+            self._set_size = min(wanted, self._platform.limits.delivery_batch)
+            await self._send(claimed.deliveries, claimed.numbers, push)
+            return claimed.full or len(claimed.deliveries) == credit
+
+    async def _send(self, leased: Sequence[Delivery], numbers: Sequence[int | None], push: Push) -> None:
+        """Push a set in one frame. Each gets its own if the consumer knows no sets, or if a stored text is damaged."""
+        limits, leased_at = self._platform.limits, now()
+        ends = leased_at + limits.delivery_lease_s  # counted from after the claim, so slightly too late
+        for one, number in zip(leased, numbers, strict=True):
+            self._outstanding[one.proof.delivery_id, one.proof.epoch] = Given(number, one.proof, ends, len(one.event))
+        texts = cast("list[Raw]", [one.event for one in leased])
+        if self._set_bytes and len(leased) > 1 and all(bytes(text)[:1] == b"{" for text in texts):
+            with suppress(InvalidValue):
+                for text in texts:
+                    await check_spliced(text, "body.events.event", limits)
+                self._unsent = {}  # they may arrive even if `push` fails
+                await push(DELIVER, DeliverySet(tuple(leased)))
+                return
+        for one in leased:
+            # If the consumer reads slowly, the last ones wait here.
+            await self._deliver(_aged(one, now() - leased_at), push)
 
     def _lease(self, leased: Sequence[Delivery]) -> None:
         """Note what a transaction leases to the consumer."""
@@ -270,14 +292,15 @@ class Consumer:
             self._unsent.pop(one.proof.delivery_id, None)
             _log.error("delivery cannot be sent", delivery_id=one.proof.delivery_id, reason=str(error))
 
-    async def _settled(self, verdicts: Verdicts, reply: Reply) -> None:
+    async def _settled(self, proofs: Sequence[Proof], answer: Verdicts | Refusals, reply: Reply) -> None:
         """Free the places of the deliveries, and reply. With a wrong secret, the place stays occupied."""
-        for one in verdicts.verdicts:
-            key = one.delivery_id, one.epoch
-            if one.code is not ErrorCode.INVALID_PROOF and self._outstanding.pop(key, None) is not None:
+        for one in proofs:
+            given = self._outstanding.get(key := (one.delivery_id, one.epoch))
+            if given is not None and given.proof.lease_secret == one.lease_secret:
+                del self._outstanding[key]
                 # If the delivery keeps its place in the window, the next claim corrects this number.
                 self._window_left += 1
-        await reply(verdicts)
+        await reply(answer)
         if self._more:
             self._look()
 
@@ -288,11 +311,13 @@ class Consumer:
             given = self._outstanding.pop((one.delivery_id, one.epoch), None)
             if given is not None:
                 renewed = one.disposition is Disposition.RENEWED
-                self._outstanding[one.delivery_id, one.epoch] = replace(given, ends=ends) if renewed else given
+                self._outstanding[one.delivery_id, one.epoch] = given._replace(ends=ends) if renewed else given
 
     def _credit(self) -> int:
         while self._outstanding and self._outstanding[key := next(iter(self._outstanding))].ends <= now():
             del self._outstanding[key]
+        if 0 < self._set_bytes <= sum(one.size for one in self._outstanding.values()):
+            return 0
         return self._capacity - len(self._outstanding)
 
     def _silent(self) -> bool:
@@ -323,6 +348,7 @@ class Consumer:
             sequence=sequence,
             capacity=capacity,
             renewable_s=self._platform.limits.delivery_renewable_s,
+            sets=True,
         )
 
 

@@ -11,7 +11,7 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.protocol.events.event import Event
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
-from receiver.inbox.record import Record, record_of
+from receiver.inbox.record import record_of
 from receiver.inbox.statements import INSERT_INBOX
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes
@@ -377,18 +377,18 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
 ) -> None:
     await receiver.store().apply(an_event(1))
     store = receiver.store()
-    look = store._recorded
+    look = store._known
     looks = 0
 
-    async def take_it_away_and_look(record: Record, deadline: float) -> tuple[str, int] | None:
+    async def take_it_away_and_look(records, deadline):
         nonlocal looks
         looks += 1
         if looks == 1:
             receiver.sql("DELETE FROM receiver_inbox")
             receiver.sql("DELETE FROM receiver_task_views")
-        return await look(record, deadline)
+        return await look(records, deadline)
 
-    monkeypatch.setattr(store, "_recorded", take_it_away_and_look)
+    monkeypatch.setattr(store, "_known", take_it_away_and_look)
     assert await store.apply(an_event(1), alone=True) == FIRST
     assert looks == 1
     assert receiver.view()["applied_events"] == 1

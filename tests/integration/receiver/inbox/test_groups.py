@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from receiver.inbox.groups import LOOKS, GroupedStore
-from receiver.inbox.outcome import Applied
+from receiver.inbox.groups import GroupedStore
+from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
 from tests.support.wire.events import an_event, an_id
 from toxiproxy.mysql.proxy import MySQLProxy
 
@@ -39,37 +39,40 @@ async def apply_all(store: GroupedStore, given: list[Event]) -> list[Applied]:
     return await asyncio.gather(*(store.apply(event) for event in given))
 
 
-async def test_a_group_takes_three_round_trips_one_more_to_look_and_two_where_all_are_known(receiver: Bench) -> None:
+async def apply_set(store, given):
+    verdicts = {}
+    await store.apply_set(given, lambda positions, verdict: verdicts.update(dict.fromkeys(positions, verdict)))
+    return [verdicts[position] for position in range(len(given))]
+
+
+async def test_a_set_is_one_transaction_also_with_known_stale_and_conflicting_events(receiver):
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         store = grouped(receiver, proxy)
-        assert await apply_all(store, events(0)) == [FIRST] * SIZE  # opens the connection
+        first = events(0, 200, version=2)
+        assert await apply_set(store, first) == [FIRST] * 200
+        await store.recorded([])  # opens the second connection
+        odd = [
+            first[0],
+            an_event(900, version=1, task_id=first[1].task_id),
+            an_event(901, version=2, task_id=first[2].task_id),
+            *events(0, 1, version=3),
+        ]
+        before = proxy.round_trips()
+        known, stale, version, content, *rest = await apply_set(store, [*odd, *events(200, 200)])
+        assert proxy.round_trips() - before < 20
+    assert (known, stale.outcome, type(version), type(content)) == (KNOWN, "stale", VersionConflict, EventConflict)
+    assert rest == [FIRST] * 200
+    assert (len(receiver.inbox()), len({row["accepted_at"] for row in receiver.inbox()})) == (401, 2)
+    assert sum(view["applied_events"] for view in receiver.views()) == 400
 
-        async def trips(given: list[Event]) -> tuple[int, set[Applied]]:
-            before = proxy.round_trips()
-            answers = await apply_all(store, given)
-            return proxy.round_trips() - before, set(answers)
 
-        assert await trips(events(100)) == (4, {FIRST})
-        assert await trips(events(100)) == (2, {KNOWN})
-        assert await trips(events(104)) == (4, {FIRST, KNOWN})
-        store._looks = 0
-        assert await trips(events(200)) == (3, {FIRST})
-    assert store.tally.alone_after_group == 0
-    assert sum(view["applied_events"] for view in receiver.views()) == 28
-
-
-async def test_groups_stop_looking_when_nothing_is_found_and_begin_again_with_the_next_known_event(
-    receiver: Bench,
-) -> None:
-    store = grouped(receiver)
-    for number in range(LOOKS):
-        await apply_all(store, events(10 * number, 2))
-    assert store._looks == 0
-    # Met by the INSERT: this group is run again one by one, and the next ones look first.
-    assert await apply_all(store, [*events(0, 2), *events(5_000, 2)]) == [KNOWN, KNOWN, FIRST, FIRST]
-    assert store.tally.alone_after_group == 4
-    assert await apply_all(store, [*events(10, 2), *events(5_010, 2)]) == [KNOWN, KNOWN, FIRST, FIRST]
-    assert store.tally.alone_after_group == 4
+async def test_an_event_that_the_database_refuses_is_found_by_halving(receiver):
+    store, given = grouped(receiver), events(0, 256)
+    receiver.sql(f"ALTER TABLE receiver_inbox ADD CHECK (event_id <> '{given[77].event_id}')")
+    verdicts = await apply_set(store, given)
+    assert verdicts.pop(77).errno == 3819
+    assert verdicts == [FIRST] * 255
+    assert store.tally.groups < 30
 
 
 async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(receiver: Bench) -> None:

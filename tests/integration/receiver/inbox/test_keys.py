@@ -58,7 +58,7 @@ async def test_receiver_names_that_differ_in_case_are_different_consumers(receiv
     assert [view["applied_events"] for view in receiver.views()] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("name", ["MARK_STALE", "SELECT_RECORDED", "SELECT_VERSION", "SELECT_VIEW"])
+@pytest.mark.parametrize("name", ["MARK_STALE", "SELECT_RECORDED", "SELECT_VERSIONS", "SELECT_VIEW"])
 async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench, name: str) -> None:
     # An INSERT has no plan to explain; the primary key is the only one that it could meet.
     store = receiver.store()
@@ -68,10 +68,12 @@ async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench, n
     statement: Statement = getattr(statements, name)
     record = record_of(an_event(1, task_id=an_id(1, kind="c")), consumer_name=NAME, queue_id=QUEUE)
     given: dict[str, str | int | None] = {**record.identity, **record.view}
-    explain = Statement(f"EXPLAIN FORMAT=TRADITIONAL {statement.text}", statement.names)
-    values = {column: given[column] for column in statement.names}
+    given |= {"event_ids": [record.event_id], "task_ids": [record.task_id]}
+    explain = Statement(
+        "EXPLAIN FORMAT=TRADITIONAL " + statement.sql({one: given[one] for one in statement.names}).decode()
+    )
     lane = receiver.lane(receiver.dsns.admin)
-    (plan,) = await lane.read(lambda tx: tx.fetch(explain, values), budget_s=10)
+    (plan,) = await lane.read(lambda tx: tx.fetch(explain), budget_s=10)
     access, key, rows = plan[4], plan[6], plan[9]
     assert (key, rows) == ("PRIMARY", 1)
     assert access in {"const", "range"}

@@ -106,7 +106,7 @@ async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alon
     assert_rows(receiver, model)
     assert met == EVERY_ANSWER
     tally = store.tally
-    assert 0 < tally.alone_after_group < tally.grouped / 2
+    assert 0 == tally.alone_after_group < tally.grouped
 
 
 def assert_rows(receiver: Bench, model: Model) -> None:

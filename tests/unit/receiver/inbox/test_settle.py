@@ -100,7 +100,7 @@ async def test_every_failure_from_the_first_doubt_on_is_told() -> None:
         an_event(1),
         lease_until=time.monotonic() + 30,
         draining=asyncio.Event(),
-        doubted=told.append,
+        doubted=lambda _, failure: told.append(failure),
     )
     assert told == [DOUBT, LOCKED, LOCKED]
 

@@ -17,6 +17,7 @@ from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.events.frames import Held
+from orbit.protocol.events.leases import SetAck
 from orbit.protocol.http.tasks import DeliveryState, GrantAttempts
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
@@ -92,7 +93,11 @@ async def test_a_lease_lasts_thirty_seconds_by_the_databases_clock_and_its_secre
         (one.proof.lease_secret.digest(), 30_000_000),
         (two.proof.lease_secret.digest(), 30_000_000),
     ]
-    assert one.proof.lease_secret != two.proof.lease_secret
+    await shop.submit(1)
+    (later,) = await shop.claim(subscription)
+    assert one.proof.lease_secret == two.proof.lease_secret != later.proof.lease_secret
+    borrowed = replace(later.proof, lease_secret=one.proof.lease_secret)
+    assert words(await shop.ack(subscription, one.proof, borrowed)) == ["ACKED", "REFUSED INVALID_PROOF"]
 
 
 async def test_a_claim_is_bounded_by_the_batch(quiet_dsn: DSN) -> None:
@@ -490,9 +495,10 @@ async def test_a_full_batch_takes_eight_statements(platform: Platform, quiet_dsn
     await shop.submit(64)
     before = statements(mysql.admin, quiet_dsn.user)
 
-    verdicts = await shop.ack(subscription, *proofs(await shop.claim(subscription)))
+    ack = SetAck(tuple(proofs(await shop.claim(subscription))))
+    answer = await deliveries.acknowledge_sets(platform, subscription, ack, shop.given)
 
-    assert words(verdicts) == ["ACKED"] * 64
+    assert (len(ack.deliveries), answer.refused) == (64, ())
     used = statements(mysql.admin, quiet_dsn.user) - before
     assert used == {"select": 4, "update": 2, "commit": 2}
 

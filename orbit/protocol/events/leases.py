@@ -1,0 +1,184 @@
+"""Leased deliveries and their proofs on the wire: each by itself, or as sets that share a secret."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final, Self
+
+import msgspec
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.events.verdicts import SET_MAX
+from orbit.protocol.json.members import read_list, read_object
+from orbit.protocol.json.strict import as_int
+from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.trace import MEMBERS, TraceContext
+
+_SHARED: Final = frozenset({"lease_secret", "lease_until", "server_time"})
+_OWN: Final = frozenset({"delivery_id", "epoch", "attempt", "attempt_budget"})
+
+
+# There are several of these for each event, and a frozen dataclass takes four times as long to make.
+@dataclass(slots=True, kw_only=True, unsafe_hash=True)
+class Proof:
+    """Proves that the sender has a lease of a delivery. The secret does not appear in repr."""
+
+    delivery_id: str
+    epoch: int
+    lease_secret: Secret = field(repr=False)
+
+    @classmethod
+    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+        members = read_object(body, path, frozenset({"delivery_id", "epoch", "lease_secret"}), lenient=lenient)
+        return cls(
+            delivery_id=parse_id(members["delivery_id"], f"{path}.delivery_id"),
+            epoch=parse_counter(members["epoch"], f"{path}.epoch"),
+            lease_secret=Secret.parse(members["lease_secret"], f"{path}.lease_secret"),
+        )
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire, with the secret."""
+        return {
+            "delivery_id": self.delivery_id,
+            "epoch": str(self.epoch),
+            "lease_secret": self.lease_secret.reveal(),
+        }
+
+
+@dataclass(slots=True, kw_only=True)
+class Delivery:
+    """One leased delivery of one event.
+
+    `event` is a JSON object that is not checked here, because an invalid event must only fail its own delivery, not the
+    frame or the connection. `attempt` counts from 1. `lease_until` and `server_time` come from the database's clock, so
+    only their difference may be used. `trace` is the trace context that came with the task. It is not a part of the
+    event, so that the event's digest does not depend on it.
+    """
+
+    proof: Proof
+    attempt: int
+    attempt_budget: int
+    lease_until: datetime
+    server_time: datetime
+    event: dict[str, Any] | msgspec.Raw = field(repr=False)
+    trace: TraceContext | None = None
+
+    @classmethod
+    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Delivery:
+        """Read an untrusted body; raises InvalidValue. The event must be an object, but is not checked further."""
+        members = read_object(body, path, frozenset({"delivery", "event"}), lenient=lenient)
+        where = f"{path}.delivery"
+        head = read_object(members["delivery"], where, _SHARED | _OWN, MEMBERS, lenient=lenient)
+        return _read_own(head, where, _read_shared(head, where), _read_event(members["event"], f"{path}.event"))
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire. If the event is a `msgspec.Raw`, its text is inserted unchanged."""
+        return {"delivery": _own(self) | _shared(self), "event": self.event}
+
+
+@dataclass(frozen=True, slots=True)
+class DeliverySet:
+    """Deliveries that were leased together, with the same secret and times.
+
+    The events have a list of their own. One level deeper, the deepest results would not be allowed in a frame.
+    """
+
+    deliveries: tuple[Delivery, ...]
+
+    @classmethod
+    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+        members = read_object(body, path, _SHARED | {"deliveries", "events"}, lenient=lenient)
+        shared = _read_shared(members, path)
+        events = read_list(members["events"], f"{path}.events", _read_event, most=SET_MAX)
+        rest = iter(events)
+
+        def one(head: object, at: str) -> Delivery:
+            return _read_own(read_object(head, at, _OWN, MEMBERS, lenient=lenient), at, shared, next(rest))
+
+        return cls(read_list(members["deliveries"], f"{path}.deliveries", one, most=len(events), least=len(events)))
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire."""
+        several = self.deliveries
+        return _shared(several[0]) | {"deliveries": [*map(_own, several)], "events": [one.event for one in several]}
+
+
+@dataclass(frozen=True, slots=True)
+class SetAck:
+    """The consumer has committed its work for these deliveries, which may be parts of several sets."""
+
+    deliveries: tuple[Proof, ...]
+
+    @classmethod
+    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
+        """Read an untrusted body; raises InvalidValue."""
+
+        def proofs(value: object, at: str) -> tuple[Proof, ...]:
+            members = read_object(value, at, frozenset({"lease_secret", "epoch", "delivery_ids"}), lenient=lenient)
+            secret = Secret.parse(members["lease_secret"], f"{at}.lease_secret")
+            epoch = parse_counter(members["epoch"], f"{at}.epoch")
+            ids = read_list(members["delivery_ids"], f"{at}.delivery_ids", parse_id, most=SET_MAX)
+            return tuple(Proof(delivery_id=one, epoch=epoch, lease_secret=secret) for one in ids)
+
+        members = read_object(body, path, frozenset({"sets"}), lenient=lenient)
+        sets = read_list(members["sets"], f"{path}.sets", proofs, most=SET_MAX)
+        if sum(map(len, sets)) > SET_MAX:
+            raise InvalidValue(f"{path}.sets", f"must have at most {SET_MAX} deliveries together")
+        return cls(tuple(proof for one in sets for proof in one))
+
+    def to_body(self) -> dict[str, Any]:
+        """The body as it goes on the wire."""
+        sets: dict[tuple[str, int], list[str]] = {}
+        for proof in self.deliveries:
+            sets.setdefault((proof.lease_secret.reveal(), proof.epoch), []).append(proof.delivery_id)
+        return {"sets": [{"lease_secret": key[0], "epoch": str(key[1]), "delivery_ids": sets[key]} for key in sets]}
+
+
+def _read_event(event: Any, path: str) -> Any:
+    # In a received body, a Raw is a number. In a body to be sent, it is the platform's stored text of the event.
+    if isinstance(event, dict) or (isinstance(event, msgspec.Raw) and bytes(memoryview(event)[:1]) == b"{"):
+        return event
+    raise InvalidValue(path, "must be an object")
+
+
+def _read_shared(members: dict[str, Any], path: str) -> tuple[Secret, datetime, datetime]:
+    return (
+        Secret.parse(members["lease_secret"], f"{path}.lease_secret"),
+        parse_time(members["lease_until"], f"{path}.lease_until"),
+        parse_time(members["server_time"], f"{path}.server_time"),
+    )
+
+
+def _read_own(head: dict[str, Any], path: str, shared: tuple[Secret, datetime, datetime], event: Any) -> Delivery:
+    secret, lease_until, server_time = shared
+    return Delivery(
+        proof=Proof(
+            delivery_id=parse_id(head["delivery_id"], f"{path}.delivery_id"),
+            epoch=parse_counter(head["epoch"], f"{path}.epoch"),
+            lease_secret=secret,
+        ),
+        attempt=as_int(head["attempt"], f"{path}.attempt", 1, COUNT_MAX),
+        attempt_budget=as_int(head["attempt_budget"], f"{path}.attempt_budget", 1, COUNT_MAX),
+        lease_until=lease_until,
+        server_time=server_time,
+        event=event,
+        trace=TraceContext.of_members(head, path),
+    )
+
+
+def _shared(one: Delivery) -> dict[str, Any]:
+    times = {"lease_until": format_time(one.lease_until), "server_time": format_time(one.server_time)}
+    return {"lease_secret": one.proof.lease_secret.reveal(), **times}
+
+
+def _own(one: Delivery) -> dict[str, Any]:
+    head = {
+        "delivery_id": one.proof.delivery_id,
+        "epoch": str(one.proof.epoch),
+        "attempt": one.attempt,
+        "attempt_budget": one.attempt_budget,
+    }
+    return head if one.trace is None else head | one.trace.to_members()

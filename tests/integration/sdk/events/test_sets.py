@@ -1,0 +1,77 @@
+"""Sets between a real node and the SDK: their limits, and that each member has its own end."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
+from orbit.sdk.events.handling import SetHandler
+from tests.support.receiver.process import cancelled_task, deliveries, subscribe
+
+
+@asynccontextmanager
+async def consuming(node, credentials, subscription, handler):
+    given = Credentials(token=Secret(credentials["token"]), queue_id=credentials["queue_id"])
+    async with OrbitClient(node.base_url, given) as client, asyncio.timeout(30), asyncio.TaskGroup() as group:
+        consumer = EventConsumer(client, subscription, handler, concurrency=500, prefetch=0)
+        group.create_task(consumer.run())
+        yield consumer
+        await consumer.stop(5)
+
+
+def add_result(dsn, tasks, result):
+    with admin_cursor(dsn) as cursor:
+        cursor.execute(
+            "UPDATE events SET event = INSERT(event, 2, 0, %s) WHERE task_id IN %s", (f'"result":{result},', tasks)
+        )
+
+
+async def test_only_the_members_that_the_handler_has_ended_well_are_acknowledged(node, credentials, api, platform_dsn):
+    subscription = await subscribe(api)
+    tasks = [await cancelled_task(api) for _ in range(6)]
+    add_result(platform_dsn, tasks[:1], "[" * 28 + "]" * 28)
+    add_result(platform_dsn, tasks[5:], "null")
+    sizes = []
+
+    async def handle(several, end):
+        sizes.append(len(several))
+        end(several[:3], None)
+        end(several[3:4], KeyError())
+
+    async with consuming(node, credentials, subscription, SetHandler(handle, 500)) as consumer:
+        counts = await consumer.until(lambda counts: counts.acknowledged == 3)
+    assert (sizes, counts.failed, counts.invalid) == ([5], 2, 1)
+    assert {row["task_id"] for row in deliveries(platform_dsn, subscription) if row["state"] == "ACKED"} == {*tasks[:3]}
+
+
+async def test_a_damaged_text_does_not_harm_its_set(node, credentials, api, platform_dsn):
+    subscription = await subscribe(api)
+    tasks = [await cancelled_task(api) for _ in range(3)]
+    add_result(platform_dsn, tasks[1:2], "[")
+    seen = []
+
+    async def handle(delivery):
+        seen.append(delivery.event.task_id)
+
+    async with consuming(node, credentials, subscription, handle) as consumer:
+        counts = await consumer.until(lambda counts: counts.acknowledged == 2)
+    assert (seen, counts.reconnects) == (tasks[::2], 0)
+
+
+async def test_large_results_come_as_frames_and_the_consumers_bytes_allow(node, credentials, api, platform_dsn):
+    subscription = await subscribe(api)
+    add_result(platform_dsn, [await cancelled_task(api) for _ in range(14)], '"' + "界" * 70_000 + '"')
+    sizes, go_on = [], asyncio.Event()
+
+    async def handle(several, end):
+        sizes.append(len(several))
+        await go_on.wait()
+        end(several, None)
+
+    async with consuming(node, credentials, subscription, SetHandler(handle, 500, 500_000)) as consumer:
+        await consumer.until(lambda counts: counts.running == 4)
+        await cancelled_task(api)  # the node has time and a reason to send more
+        assert consumer.counts.received == 4
+        go_on.set()
+        await consumer.until(lambda counts: counts.acknowledged == 15)
+    assert sizes == [2] * 6 + [3]
