@@ -12,7 +12,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import Unavailable
 from orbit.sdk.events.handling import Postponed
-from orbit.sdk.usercode.exceptions import details
+from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.inbox.groups import NoTurn
 from receiver.inbox.outcome import REPAIR_HANDLER, Applied, EventConflict, EventRefused, HandlerFailed, Outcome
 from receiver.inbox.policy import longest_wait
@@ -79,7 +79,7 @@ class Receiver:
                     refusals.create_task(self._refused(delivery, verdict, end), name="receiver-refusal")
             else:
                 for delivery in those:
-                    end([delivery], self._undecided(delivery, verdict) if isinstance(verdict, Undecided) else verdict)
+                    end([delivery], self._undecided(delivery, verdict))
 
         try:
             async with asyncio.TaskGroup() as refusals:
@@ -123,19 +123,26 @@ class Receiver:
         breaker, event = self._outage.breaker, delivery.event
         self.tally.settled(event.event_id)
         self._report_refusal(delivery, error)
-        self._keep(delivery.delivery_id, event, error.outcome, error)
+        broken = spared = False
         if isinstance(error, HandlerFailed):
             breaker.failed(event.event_id, error.cause)
-            if breaker.spares(delivery.attempt):
-                at_most_s = longest_wait(delivery.deadline - time.monotonic())
-                await breaker.hold(event, at_most_s=at_most_s, draining=self._draining)
-                end([delivery], Postponed())
-                return
-        self._note_attempt(delivery)
-        end([delivery], error)
+            broken, spared = breaker.failure is not None, breaker.spares(delivery.attempt)
+        # A broken handler fails a whole window, which would leave no room in the quarantine. These events come again.
+        if spared or not broken or delivery.attempt >= delivery.attempt_budget:
+            self._keep(delivery.delivery_id, event, error.outcome, error)
+        if spared:
+            at_most_s = longest_wait(delivery.deadline - time.monotonic())
+            await breaker.hold(event, at_most_s=at_most_s, draining=self._draining)
+        else:
+            self._note_attempt(delivery)
+        end([delivery], Postponed() if spared else error)
 
-    def _undecided(self, delivery: Delivery, error: Undecided) -> Exception:
+    def _undecided(self, delivery: Delivery, error: Exception) -> Exception:
         """Report an event that is not tried again in this lease. Return what its delivery ends with."""
+        if not isinstance(error, Undecided):
+            self._note_attempt(delivery)
+            self._report(Outcome.UNAVAILABLE, delivery, reason=f"unexpected {class_name(error)} at {line_of(error)}")
+            return error
         if isinstance(error.failure, NoTurn) and not error.started:
             _log.debug("event postponed", event_id=delivery.event.event_id)
             return Postponed()
@@ -147,6 +154,8 @@ class Receiver:
             self._outage.begin(error.failure)
         elif error.started:
             return error
+        elif not self._outage.lasts:
+            return Postponed()  # only the end of an outage would end a pause
         return Unavailable(started=error.started)
 
     def invalid(self, delivery: InvalidDelivery) -> None:

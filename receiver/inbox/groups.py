@@ -143,6 +143,7 @@ class GroupedStore(Store):
         parallel = 0 if self._closed else 1 if loop.time() < self._serial_until else self._parallel
         while self._waiting and len(self._running) < parallel:
             enough = len(self._waiting) >= min(self._size, self._waiting[0].largest_group, LIMITS.enough)
+            enough = enough or 2 * sum(len(one.record.event.text) for one in self._waiting) >= LIMITS.enough_bytes
             if (self._running and not enough and not overdue) or not (group := self._next()):
                 break
             deadline = loop.time() + min(one.caller.budget_s for one in group)
@@ -224,7 +225,7 @@ class GroupedStore(Store):
             self._size = max(1, self._size // 2)
         for one in suspects or group:
             # Each half would wait again for a row that is locked.
-            one.largest_group = len(group) // 2 if kind is Kind.DATA and not suspects else 1
+            one.largest_group = len(group) // 2 if (kind is Kind.DATA or errno == DEADLOCK) and not suspects else 1
             self.tally.alone_after_group += one.largest_group == 1
         # They are of different tasks, so their order is free.
         self._waiting.extendleft(sorted(group, key=lambda one: one.largest_group)[::-1])

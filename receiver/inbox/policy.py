@@ -30,7 +30,8 @@ IN_HAND: Final = 768
 """Three sets: one on its way, one in a transaction, one being acknowledged."""
 IN_HAND_HANDLED: Final = 256
 """A handler is slower, and other receivers can take the rest of the window meanwhile."""
-IN_HAND_BYTES: Final = 4 * 1024 * 1024
+IN_HAND_BYTES: Final = 16 * 1024 * 1024
+"""64 of the largest results. With much less, a few that the `breaker` holds would keep all others out."""
 
 NOBODYS_FAULT: Final = frozenset({Kind.RECONNECT, Kind.BACK_OFF})
 """Failures that are not caused by an event. Each caller gets them, instead of all events being tried again alone."""

@@ -171,7 +171,7 @@ class Store:
         look, compare = self._looks > 0, self._compares > 0
         self._looks, self._compares = self._looks - look, self._compares - compare
         verdicts: dict[str, Verdict] = {}
-        duplicates = 0
+        duplicates = not_newer = 0
         while True:
             if look:
                 verdicts |= await self._known(records, deadline)
@@ -192,7 +192,8 @@ class Store:
             except _Conflicts as conflicts:
                 verdicts |= {one.event_id: one for one in conflicts.args}
             except NotCommitted as error:
-                if error.errno != NOT_NEWER or compare:  # then a trigger has raised it
+                # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
+                if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == ROUNDS:
                     raise
                 look, compare = False, True
 

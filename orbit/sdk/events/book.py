@@ -138,10 +138,7 @@ class Book:
     @property
     def counts(self) -> ConsumerCounts:
         """The current counts."""
-        waiting = len(self._waiting)
-        return ConsumerCounts(
-            **self._counts, waiting=waiting, running=self.running, pending=len(self._held) - waiting - self.running
-        )
+        return ConsumerCounts(**self._counts, waiting=len(self._waiting), running=self.running, pending=self._pending)
 
     @property
     def capacity(self) -> int:
@@ -151,6 +148,15 @@ class Book:
         be subtracted here.
         """
         return max(0, self.concurrency + self.prefetch - self._carried) if self.taking else 0
+
+    @property
+    def _full(self) -> bool:
+        # Not those whose ACK is sent: the next set can be read together with the answer, before that is recorded.
+        return len(self._held) - min(len(self._sent), self._pending) >= self.concurrency + self.prefetch
+
+    @property
+    def _pending(self) -> int:
+        return len(self._held) - len(self._waiting) - self.running
 
     @property
     def settled(self) -> bool:
@@ -186,7 +192,7 @@ class Book:
         elif delivery_id in self._finished:
             self._held[delivery_id] = Held(lease, Stage.FINISHED, self.session)
             self._owe(Report(lease.proof))
-        elif not self.taking or len(self._held) >= self.concurrency + self.prefetch:
+        elif not self.taking or self._full:
             self._counts["released"] += 1
             self._owe(Report(lease.proof, started=False))
         else:

@@ -63,6 +63,8 @@ class EventConnection:
     async def announce(self, capacity: int, set_bytes: int) -> None:
         """Announce the capacity. Deliveries arrive after the first answer. Only one call at a time is allowed."""
         self._sequence += 1
+        if not self.sets:  # such a node counts no bytes
+            capacity = min(capacity, max(1, set_bytes // self._limits.result_bytes))
         body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes if self.sets else 0)
         await self._conversation.request("consumer.capacity", body)
 

@@ -64,7 +64,7 @@ class InvalidDelivery:
 
 
 class Postponed(Exception):
-    """Raised by a handler to give its delivery back. It loses no attempt, and the consumer does not pause.
+    """With this end, a `SetHandler` gives a delivery back. It loses no attempt, and the consumer does not pause.
 
     The delivery can come again at once, so the handler must have waited before.
     """

@@ -96,7 +96,7 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn):
         url=node.base_url,
         credentials=credentials,
         dsn=tables.dsns.admin,
-        subscription_id=await subscribe(api),
+        subscription_id=await subscribe(api, window=1000),
     )
     return Shop(tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"})
 
@@ -133,14 +133,14 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
-@pytest.mark.parametrize("bad", [3, 70], ids=["three", "more than are in hand"])
+@pytest.mark.parametrize("bad", [3, 270], ids=["three", "more than are in hand"])
 async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
     await shop.results(bad, "raises")
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
         await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20)
         await process.logged(message("handler works again"))
-        assert len(await shop.run("quarantine list")) == bad
+        assert min(bad, 20) <= len(await shop.run("quarantine list")) <= min(bad, 256)
 
 
 async def test_a_slow_handler_loses_no_attempt(shop):

@@ -12,6 +12,7 @@ import pytest
 
 from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, Unavailable
+from orbit.sdk.events.handling import Postponed
 from receiver.deliveries import Receiver
 from receiver.inbox.outcome import Applied, EventConflict, EventRefused, Outcome, VersionConflict
 from receiver.inbox.settle import Undecided
@@ -263,3 +264,21 @@ async def test_an_event_that_the_sdk_could_not_accept_is_counted_and_said_loudly
         }
     ]
     assert receiver.tally.outcomes == {Outcome.INVALID: 1}
+
+
+async def test_nothing_pauses_the_consumer_without_an_outage_whose_end_would_resume_it():
+    outage = Outage()
+    with pytest.raises(Postponed):
+        await one(receiver_of(Scripted(SILENT), outage=outage), replace(delivery(), deadline=time.monotonic() + 0.1))
+    assert not outage.lasts
+
+
+async def test_a_defect_in_the_store_is_logged_without_its_text():
+    class Defective:
+        async def apply_set(self, events, decided, **_):
+            decided([0], ValueError("hidden"))
+
+    with own_logs() as lines, pytest.raises(ValueError, match="hidden"):
+        await one(receiver_of(Defective()), delivery())
+    assert "ValueError" in lines[0]["reason"]
+    assert "hidden" not in str(lines)
