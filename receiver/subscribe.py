@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from orbit.sdk import RESULT_EVENT_TYPES, CreateSubscription, EventType, OrbitClient
+from msgspec.structs import replace
+
+from orbit.sdk import RESULT_EVENT_TYPES, CreateSubscription, EventType, HTTPError, Limits, OrbitClient
 
 if TYPE_CHECKING:
     from orbit.sdk import Subscription
     from receiver.settings import Settings
+
+_FIRST_WINDOW: Final = 64
+"""What release a9db0ec asked for."""
 
 
 async def subscribe(settings: Settings) -> Subscription:
@@ -17,14 +22,27 @@ async def subscribe(settings: Settings) -> Subscription:
     Safe to repeat, also after a cancellation. Raises OrbitError.
     """
     queue_id = settings.credentials.queue_id
-    # The platform finds an earlier subscription by this key, and only if the content is still the same. So neither may
-    # ever change, and the content does not depend on any defaults.
+    # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
+    # first one, and not with the window of today, which stays as it is.
     key = f"receiver.{settings.consumer_name}.{queue_id}"
-    wanted = CreateSubscription(
-        queue_id=queue_id,
-        event_types=[one for one in EventType if one.value in RESULT_EVENT_TYPES],
-        window=1000,
-        attempt_budget=10,
-    )
+    types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
+    wanted = CreateSubscription(queue_id=queue_id, event_types=types)
     async with OrbitClient(settings.url, settings.credentials) as client:
-        return await client.create_subscription(key, wanted)
+        try:
+            return await client.create_subscription(key, wanted)
+        except HTTPError as error:
+            if error.code != "IDEMPOTENCY_CONFLICT":
+                raise
+        # An older node does not know that both windows have been defaults.
+        return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
+
+
+def window_advice(subscription: Subscription) -> str | None:
+    """Return what to do if the window is too small for the three sets that a receiver can hold."""
+    limits = Limits()
+    if subscription.window >= 3 * limits.delivery_batch:
+        return None
+    return (
+        f"the subscription's window of {subscription.window} slows down a backlog; to widen it, run:"
+        f" orbit sub window {subscription.subscription_id} {limits.window_default}"
+    )

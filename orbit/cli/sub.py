@@ -141,6 +141,18 @@ def resume(subscription_id: str, *, as_json: bool) -> None:
     print_answer(Printer(as_json, _FIRST), lambda client: client.resume_subscription(subscription_id))
 
 
+@sub.command("window", epilog=examples("orbit sub window SUBSCRIPTION_ID 1000"))
+@_subscription_id
+@click.argument("size", type=click.IntRange(1, Limits().window_max))
+@json_option
+def set_window(subscription_id: str, size: int, *, as_json: bool) -> None:
+    """Change how many deliveries can be open at a time.
+
+    Consumers need no restart. If more than SIZE are open, these go on. Needs the permission events:manage.
+    """
+    print_answer(Printer(as_json, _FIRST), lambda client: client.set_subscription_window(subscription_id, size))
+
+
 @sub.command()
 @_subscription_id
 @click.option(

@@ -61,7 +61,8 @@ class Limits:
     # How long one lease can last with all its renewals, so that a handler that hangs does not keep it for ever.
     delivery_renewable_s: int = 3_600
     delivery_batch: int = 256
-    window_default: int = 256
+    # A receiver holds three sets of `delivery_batch` at a time.
+    window_default: int = 1_000
     window_max: int = 1_000
     attempt_budget_default: int = 10
     attempt_budget_max: int = 100

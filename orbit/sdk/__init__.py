@@ -21,11 +21,11 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.batch import TaskSubmitted
+from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     Binding,
-    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,

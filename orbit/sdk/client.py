@@ -5,18 +5,18 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Self
 
 from msgspec import UNSET, Raw
 
 from orbit import tracing
-from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
+from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
-    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,
@@ -36,7 +36,6 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
-from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
@@ -45,12 +44,17 @@ from orbit.sdk.handle import TaskHandle
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.credentials import Credentials
 from orbit.sdk.http.endpoint import Endpoint
+from orbit.sdk.http.paths import checked_id, path_of, query_of
 from orbit.sdk.http.tasks import SubmitResult, TaskCalls
 from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.usercode.results import Unfit, payload_of
 from orbit.sdk.worker.connection import WorkerConnection, WorkerRegistration
+
+_task = partial(path_of, "task")
+_queue = partial(path_of, "queue")
+_subscription = partial(path_of, "subscription")
 
 
 def new_operation_key() -> str:
@@ -189,7 +193,7 @@ class OrbitClient:
 
     def task(self, task_id: str) -> TaskHandle:
         """Return a handle for a task that was submitted earlier. Sends nothing. Raises InvalidRequest."""
-        return self._handle(_id(task_id, "task_id"), None)
+        return self._handle(checked_id(task_id, "task_id"), None)
 
     def _handle(self, task_id: str, created: bool | None) -> TaskHandle:
         return TaskHandle(
@@ -216,43 +220,46 @@ class OrbitClient:
 
         `after` is the `next` of the previous page. It stays valid if the tasks of that page change their state.
         """
-        return await self._http.call("GET", "/v1/tasks", TaskPage, query={"state": state.value} | _page(after, limit))
+        query = query_of(state=state, after=after, limit=limit)
+        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
 
     async def find_tasks(
         self, key: str, *, state: TaskState | None = None, after: str | None = None, limit: int | None = None
     ) -> TaskPage:
         """Return one page of the task with this operation key and its manual retries, oldest first. Safe to repeat."""
-        query = {"key": check_operation_key(key)} | ({} if state is None else {"state": state.value})
-        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query | _page(after, limit))
+        query = query_of(key=check_operation_key(key), state=state, after=after, limit=limit)
+        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
 
     async def get_task(self, task_id: str) -> Task:
         """Return the current state of a task. Safe to repeat."""
-        return await self._tasks.get(_id(task_id, "task_id"))
+        return await self._tasks.get(checked_id(task_id, "task_id"))
 
     async def list_attempts(self, task_id: str, *, after: str | None = None, limit: int | None = None) -> AttemptPage:
         """Return one page of a task's attempts with their results and late reports, oldest first. Safe to repeat."""
-        return await self._http.call("GET", f"{_task(task_id)}/attempts", AttemptPage, query=_page(after, limit))
+        query = query_of(after=after, limit=limit)
+        return await self._http.call("GET", f"{_task(task_id)}/attempts", AttemptPage, query=query)
 
     async def list_events(self, task_id: str, *, after: str | None = None, limit: int | None = None) -> EventPage:
         """Return one page of a task's events by version. Use `Event.parse` to read them. Safe to repeat."""
-        return await self._http.call("GET", f"{_task(task_id)}/events", EventPage, query=_page(after, limit))
+        query = query_of(after=after, limit=limit)
+        return await self._http.call("GET", f"{_task(task_id)}/events", EventPage, query=query)
 
     async def list_audit(self, task_id: str, *, after: str | None = None, limit: int | None = None) -> AuditPage:
         """Return one page of the manual changes to a task with their evidence, oldest first. Safe to repeat."""
-        return await self._http.call("GET", f"{_task(task_id)}/audit", AuditPage, query=_page(after, limit))
+        query = query_of(after=after, limit=limit)
+        return await self._http.call("GET", f"{_task(task_id)}/audit", AuditPage, query=query)
 
     async def cancel_task(self, task_id: str) -> Task:
         """Cancel a task. If it is running, its worker is asked to stop, and `cancel_requested_at` is set.
 
         Safe to repeat: later calls only return the current state of the task.
         """
-        return await self._tasks.cancel(_id(task_id, "task_id"))
+        return await self._tasks.cancel(checked_id(task_id, "task_id"))
 
     async def resolve_task(self, operation_key: str, task_id: str, resolution: ResolveTask, /) -> Task:
         """Record the outcome of a task that needs review. Safe to repeat with the same key and content."""
-        return await self._http.call(
-            "POST", f"{_task(task_id)}/resolve", Task, body=resolution, operation_key=operation_key
-        )
+        path = f"{_task(task_id)}/resolve"
+        return await self._http.call("POST", path, Task, body=resolution, operation_key=operation_key)
 
     async def retry_task(self, operation_key: str, task_id: str, /) -> TaskAccepted:
         """Run a task again, as a new task. Safe to repeat with the same key."""
@@ -304,6 +311,11 @@ class OrbitClient:
         """Send the deliveries of a paused subscription again. Safe to repeat."""
         return await self._http.call("POST", f"{_subscription(subscription_id)}/resume", Subscription)
 
+    async def set_subscription_window(self, subscription_id: str, window: int) -> Subscription:
+        """Change how many deliveries can be in progress. Those above a smaller window go on. Safe to repeat."""
+        path = f"{_subscription(subscription_id)}/window"
+        return await self._http.call("PUT", path, Subscription, body=SetWindow(window=window))
+
     async def list_subscriptions(self) -> SubscriptionPage:
         """Return the application's subscriptions on the credential's queue, oldest first. Safe to repeat."""
         return await self._http.call("GET", "/v1/subscriptions", SubscriptionPage)
@@ -321,8 +333,7 @@ class OrbitClient:
         With `state`, only those in this state. `after` is the `next` of the previous page.
         """
         path = f"{_subscription(subscription_id)}/deliveries"
-        query = {} if state is None else {"state": state.value}
-        return await self._http.call("GET", path, DeliveryPage, query=query | _page(after, limit))
+        return await self._http.call("GET", path, DeliveryPage, query=query_of(state=state, after=after, limit=limit))
 
     async def list_replay(
         self,
@@ -334,9 +345,8 @@ class OrbitClient:
         after: str | None = None,
     ) -> ReplayPage:
         """Return one page of the ids of events that `read_events` can read, oldest first. Safe to repeat."""
-        task_id = task_id and _id(task_id, "task_id")
-        given = {"source": source, "since": since and format_time(since), "task_id": task_id, "after": after}
-        query = {name: str(value) for name, value in given.items() if value is not None}
+        task_id = task_id and checked_id(task_id, "task_id")
+        query = query_of(source=source, since=since and format_time(since), task_id=task_id, after=after)
         return await self._http.call("GET", f"{_subscription(subscription_id)}/events", ReplayPage, query=query)
 
     async def read_events(self, subscription_id: str, event_ids: Iterable[str]) -> EventTexts:
@@ -351,17 +361,16 @@ class OrbitClient:
 
     async def grant(self, operation_key: str, delivery_id: str, /, attempts: int) -> DeliveryRecord:
         """Give a delivery more attempts, in any state. Safe to repeat with the same key and number."""
-        path = f"/v1/deliveries/{_id(delivery_id, 'delivery_id')}/grant"
-        return await self._http.call(
-            "POST", path, DeliveryRecord, body=GrantAttempts(attempts=attempts), operation_key=operation_key
-        )
+        path = f"/v1/deliveries/{checked_id(delivery_id, 'delivery_id')}/grant"
+        body = GrantAttempts(attempts=attempts)
+        return await self._http.call("POST", path, DeliveryRecord, body=body, operation_key=operation_key)
 
     async def discard_delivery(self, delivery_id: str) -> DeliveryRecord:
         """Give up an EXPIRED delivery for good, so that it frees its place in the window. Safe to repeat.
 
         It is then DISCARDED. Orbit records who did it.
         """
-        path = f"/v1/deliveries/{_id(delivery_id, 'delivery_id')}/discard"
+        path = f"/v1/deliveries/{checked_id(delivery_id, 'delivery_id')}/discard"
         return await self._http.call("POST", path, DeliveryRecord)
 
     async def dial_worker(self, registration: WorkerRegistration) -> WorkerConnection:
@@ -387,27 +396,3 @@ class OrbitClient:
     def has_new_token(self) -> bool:
         """Whether there is another token than the one of the last WebSocket. Only for the SDK itself. Reads files."""
         return self._access.replaces(self._dialled)
-
-
-def _id(value: str, name: str) -> str:
-    try:
-        return typed_id(value, name)
-    except InvalidValue as error:
-        raise InvalidRequest(str(error)) from None
-
-
-def _page(after: str | None, limit: int | None) -> dict[str, str]:
-    query = {} if after is None else {"after": after}
-    return query if limit is None else query | {"limit": str(limit)}
-
-
-def _task(task_id: str) -> str:
-    return f"/v1/tasks/{_id(task_id, 'task_id')}"
-
-
-def _queue(queue_id: str) -> str:
-    return f"/v1/queues/{_id(queue_id, 'queue_id')}"
-
-
-def _subscription(subscription_id: str) -> str:
-    return f"/v1/subscriptions/{_id(subscription_id, 'subscription_id')}"

@@ -194,6 +194,7 @@ class OrbitClient:
     bind_subscription = _blocking(_Client.bind_subscription)
     rebind_subscription = _blocking(_Client.rebind_subscription)
     pause_subscription = _blocking(_Client.pause_subscription)
+    set_subscription_window = _blocking(_Client.set_subscription_window)
     resume_subscription = _blocking(_Client.resume_subscription)
     list_subscriptions = _blocking(_Client.list_subscriptions)
     list_replay = _blocking(_Client.list_replay)

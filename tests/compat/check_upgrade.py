@@ -63,6 +63,9 @@ def site(release, mysql, tmp_path_factory):
         TODAY.run(early, "receiver", "init")
         site.early_receiver = TODAY.run(early, "receiver", "demo")
         site.early_sdk = TODAY.run(early, release.root / "examples/retry.py")
+        site.subscribed = []
+        if "--subscribe" in release.run(old, "receiver", "init", "--help"):
+            site.subscribed = [subscribe(release, old), subscribe(TODAY, early)]
         site.subscription, tasks, deliveries = release.run(old, PROGRAMS / "fill.py").splitlines()
         consume(
             release,
@@ -85,6 +88,11 @@ def site(release, mysql, tmp_path_factory):
             base_url=site.environ["ORBIT_URL"], headers={"Authorization": f"Bearer {token}"}, timeout=30
         ) as site.http:
             yield site
+
+
+def subscribe(tree, environ):
+    output = tree.run(environ | {"RECEIVER_NAME": "subscribed"}, "receiver", "init", "--subscribe")
+    return re.search(r"subscription_id=(\w+)", output)[1]
 
 
 def consume(tree, environ, dsn, condition):
@@ -119,6 +127,16 @@ def test_a_removed_default_is_found(site):
         assert ("queues", "paused") in broken_columns(before, columns(site.platform))
     finally:
         query(site.platform, f"ALTER TABLE queues ALTER paused SET DEFAULT {default}")
+
+
+def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(site):
+    found = subscribe(TODAY, site.environ)
+    assert site.subscribed in ([], [found, found])
+    url = f"/v1/subscriptions/{found}"
+    assert site.http.get(url).json()["window"] == (64 if site.subscribed else 1000)
+    TODAY.run(site.environ, "orbit", "sub", "window", found, "7")
+    assert subscribe(TODAY, site.environ) == found
+    assert site.http.get(url).json()["window"] == 7
 
 
 def test_routes(site):

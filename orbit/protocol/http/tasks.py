@@ -19,11 +19,13 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from orbit.protocol.json.enums import OpenEnum
+from orbit.protocol.limits import Limits
 
 END = r"\Z"
 """The end of a text in a pattern. In Python `$` also matches before a newline at the end. JSON Schema has only `$`, and
 there it means the end alone, so the OpenAPI document has `$` instead."""
 _NAME = r"^[A-Za-z0-9][A-Za-z0-9._-]*" + END
+_LIMITS = Limits()
 
 Id = Annotated[str, Meta(pattern="^[0-9a-f]{32}$", max_length=32)]
 Name = Annotated[str, Meta(pattern=_NAME, min_length=1, max_length=64)]
@@ -40,6 +42,7 @@ Version = Annotated[str, Meta(pattern="^[1-9][0-9]{0,19}" + END, max_length=20)]
 Code = Annotated[str, Meta(pattern="^[A-Z][A-Z0-9_]*" + END, min_length=1, max_length=64)]
 LabelValue = Annotated[str, Meta(max_length=128)]
 Labels = Annotated[dict[Name, LabelValue], Meta(max_length=8)]
+Window = Annotated[int, Meta(ge=1, le=_LIMITS.window_max)]
 
 DAY_MS = 86_400_000
 EXECUTION_MS_MIN = 500
@@ -297,8 +300,8 @@ class CreateSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     queue_id: Id
     event_types: Annotated[list[EventType], Meta(min_length=1, max_length=8, extra_json_schema={"uniqueItems": True})]
-    window: Annotated[int, Meta(ge=1, le=1_000)] = 256
-    attempt_budget: Annotated[int, Meta(ge=1, le=100)] = 10
+    window: Window = _LIMITS.window_default
+    attempt_budget: Annotated[int, Meta(ge=1, le=_LIMITS.attempt_budget_max)] = _LIMITS.attempt_budget_default
 
 
 class Binding(Struct, frozen=True, kw_only=True):
@@ -308,19 +311,6 @@ class Binding(Struct, frozen=True, kw_only=True):
     database_id: Id
     location: Id
     handler: bool
-
-
-class BindSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/subscriptions/{subscription_id}/bind and /rebind."""
-
-    name: Name
-    database_id: Id
-    location: Id
-    handler: bool
-
-    def binding(self) -> Binding:
-        """Return the binding that this asks for."""
-        return Binding(**msgspec.structs.asdict(self))
 
 
 class Subscription(Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from orbit.protocol.http.tasks import CreateSubscription, EventType
 from orbit.protocol.json import strict
 
-DEFAULTS: Final = {"window": (64, 256), "attempt_budget": (10,)}
+DEFAULTS: Final = {"window": (64, 256, 1000), "attempt_budget": (10,)}
 """Every default that a member has had, oldest first. Stored digests contain them, so only append."""
 
 

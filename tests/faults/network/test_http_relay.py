@@ -105,6 +105,7 @@ REPEATABLE: Final = {
     "bind_subscription",
     "rebind_subscription",
     "resume_subscription",
+    "set_subscription_window",
     "pause_queue",
     "resume_queue",
     "set_queue_limits",

@@ -192,6 +192,8 @@ async def test_a_subscription_is_shown_paused_and_resumed_and_its_deliveries_get
     )
     [paused] = (await orbit("sub", "pause", subscription_id)).lines()
     [resumed] = (await orbit("sub", "resume", subscription_id)).lines()
+    [changed] = (await orbit("sub", "window", subscription_id, "77")).lines()
+    assert changed["window"] == 77
     first = await orbit("sub", "deliveries", subscription_id, "--limit", "2")
     [granted] = (await orbit("sub", "grant", first.lines()[0]["delivery_id"], "--attempts", "5")).lines()
 
@@ -211,7 +213,7 @@ async def test_a_subscription_is_created_once_for_a_key_and_gets_results_unless_
 
     assert made == again
     assert made["event_types"] == ["task.succeeded", "task.failed", "task.cancelled", "task.needs_review"]
-    assert (made["enabled"], made["window"], made["attempt_budget"]) == (True, 256, 10)
+    assert (made["enabled"], made["window"], made["attempt_budget"]) == (True, 1000, 10)
     assert (other["event_types"], other["window"], other["attempt_budget"]) == (["task.submitted"], 5, 3)
     assert [one["subscription_id"] for one in (await orbit("sub", "list", "--json")).objects()] == [
         made["subscription_id"],

@@ -11,8 +11,8 @@ import httpx
 import pytest
 from msgspec import Raw
 
+from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.tasks import (
-    BindSubscription,
     CreateSubscription,
     EventType,
     QueueLimits,
@@ -200,7 +200,7 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         lambda client: client.create_subscription("key", SUBSCRIBE),
         "POST",
         "/v1/subscriptions",
-        {"queue_id": QUEUE, "event_types": ["task.failed"], "window": 256, "attempt_budget": 10},
+        {"queue_id": QUEUE, "event_types": ["task.failed"], "window": 1000, "attempt_budget": 10},
         "key",
         SUBSCRIPTION,
     ),
@@ -265,6 +265,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         "POST",
         f"/v1/subscriptions/{ID}/resume",
         None,
+        None,
+        SUBSCRIPTION,
+    ),
+    "set_subscription_window": (
+        lambda client: client.set_subscription_window(ID, 7),
+        "PUT",
+        f"/v1/subscriptions/{ID}/window",
+        {"window": 7},
         None,
         SUBSCRIPTION,
     ),

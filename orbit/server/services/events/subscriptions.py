@@ -6,95 +6,29 @@ deliveries are kept, and it still counts against the namespace's limit.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import msgspec
-from sqlalchemy import bindparam, func, insert, literal_column, select, update
 
-from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import Binding, CreateSubscription, EventType, Subscription, SubscriptionPage
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide.binding import may_bind
 from orbit.server.decide.subscription import digest, earlier_digests
-from orbit.server.records import bindings
-from orbit.server.records.tables import namespaces, queues, subscriptions
+from orbit.server.records import names, queues
+from orbit.server.records import subscriptions as sql
+from orbit.server.records.subscriptions import SubscriptionRow
+from orbit.server.services import audit
 from orbit.server.services.access import check_queue, not_found, reach
 from orbit.server.services.operations import Operation, known, once
 from orbit.server.wake import subscription_key
 
 if TYPE_CHECKING:
     from collections.abc import Collection
-    from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
-
-_COLUMNS: Final = (
-    subscriptions.c.subscription_id,
-    subscriptions.c.namespace_id,
-    subscriptions.c.application_id,
-    subscriptions.c.queue_id,
-    subscriptions.c.event_types,
-    subscriptions.c.enabled,
-    subscriptions.c.window_size,
-    subscriptions.c.attempt_budget,
-    subscriptions.c.created_at,
-    subscriptions.c.updated_at,
-    subscriptions.c.binding,
-)
-_ONE: Final = select(*_COLUMNS).where(subscriptions.c.subscription_id == bindparam("subscription_id"))
-_READ: Final = compile_statement(_ONE)
-_LOCK: Final = compile_statement(_ONE.with_for_update())
-_LIST: Final = compile_whole(
-    select(*_COLUMNS).where(
-        subscriptions.c.namespace_id == bindparam("namespace_id"),
-        subscriptions.c.application_id == bindparam("application_id"),
-        subscriptions.c.queue_id == bindparam("queue_id"),
-    )
-)
-_LOCK_NAMESPACE: Final = compile_statement(
-    select(namespaces.c.namespace_id).where(namespaces.c.namespace_id == bindparam("namespace_id")).with_for_update()
-)
-_LOCK_QUEUE: Final = compile_statement(
-    select(func.utc_timestamp(6))
-    .select_from(queues)
-    .where(queues.c.queue_id == bindparam("queue_id"))
-    .with_for_update()
-)
-_COUNT: Final = compile_statement(
-    select(func.count()).select_from(subscriptions).where(subscriptions.c.namespace_id == bindparam("namespace_id"))
-)
-_COUNT_ONE_MORE: Final = compile_statement(
-    update(queues)
-    .where(queues.c.queue_id == bindparam("the_queue_id"))
-    .values(subscriptions=queues.c.subscriptions + literal_column("1"))
-)
-_INSERT: Final = compile_statement(insert(subscriptions))
-_SET_ENABLED: Final = compile_statement(
-    update(subscriptions)
-    .where(subscriptions.c.subscription_id == bindparam("the_subscription_id"))
-    .values(enabled=bindparam("enabled"), updated_at=func.utc_timestamp(6))
-)
-
-
-@dataclass(frozen=True, slots=True)
-class SubscriptionRow:
-    """A row of `subscriptions`. Times are in UTC, without a time zone."""
-
-    subscription_id: str
-    namespace_id: str
-    application_id: str
-    queue_id: str
-    event_types: tuple[EventType, ...]
-    enabled: bool
-    window_size: int
-    attempt_budget: int
-    created_at: datetime
-    updated_at: datetime
-    binding: str | None
 
 
 async def create(
@@ -125,7 +59,7 @@ async def create(
     limit = platform.limits.subscriptions_per_namespace
 
     async def full(tx: Transaction) -> bool:
-        ((count,),) = await tx.fetch(_COUNT, {"namespace_id": caller.namespace_id})
+        ((count,),) = await tx.fetch(sql.COUNT, {"namespace_id": caller.namespace_id})
         return bool(count >= limit) and not await known(tx, operation)
 
     # Subscriptions are never removed, so this needs no locks. A program that asks in a loop would hold up others there.
@@ -134,16 +68,14 @@ async def create(
 
     async def work(tx: Transaction) -> None:
         # Only one subscription at a time is created in a namespace, so that its limit is never exceeded.
-        await tx.fetch_one(_LOCK_NAMESPACE, {"namespace_id": caller.namespace_id})
+        await tx.fetch_one(names.LOCK_NAMESPACE, {"namespace_id": caller.namespace_id})
         # Wait for open ledgers of this queue, and block new ones; see `ledger`.
-        locked = await tx.fetch_one(_LOCK_QUEUE, {"queue_id": request.queue_id})
-        counted = await tx.fetch_one(_COUNT, {"namespace_id": caller.namespace_id})
-        assert locked is not None
-        assert counted is not None
-        if counted[0] >= limit:
+        ((_, now),) = await tx.fetch(queues.LOCK, {"queue_id": request.queue_id})
+        ((count,),) = await tx.fetch(sql.COUNT, {"namespace_id": caller.namespace_id})
+        if count >= limit:
             raise _too_many(limit)
         await tx.execute(
-            _INSERT,
+            sql.INSERT,
             {
                 "subscription_id": subscription_id,
                 "namespace_id": caller.namespace_id,
@@ -153,12 +85,12 @@ async def create(
                 "enabled": True,
                 "window_size": request.window,
                 "attempt_budget": request.attempt_budget,
-                "created_at": locked[0],
-                "updated_at": locked[0],
+                "created_at": now,
+                "updated_at": now,
                 "binding": None,
             },
         )
-        await tx.execute(_COUNT_ONE_MORE, {"the_queue_id": request.queue_id})
+        await tx.execute(queues.COUNT_SUBSCRIPTION, {"id": request.queue_id})
 
     outcome = await once(platform, operation, work)
     return await get(platform, caller, outcome.resource_id), outcome.created
@@ -178,7 +110,7 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
 
     async def work(tx: Transaction) -> list[tuple[Any, ...]]:
         return await tx.fetch_whole(
-            _LIST,
+            sql.LIST,
             {
                 "namespace_id": caller.namespace_id,
                 "application_id": caller.application_id,
@@ -187,7 +119,7 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
         )
 
     rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
-    found = sorted(map(_row, rows), key=lambda row: (row.created_at, row.subscription_id))
+    found = sorted(map(sql.row_of, rows), key=lambda row: (row.created_at, row.subscription_id))
     return SubscriptionPage(subscriptions=[_shown(row) for row in found])
 
 
@@ -202,7 +134,22 @@ async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, 
         row = await load(tx, caller, subscription_id, lock=True)
         if row.enabled is enabled:
             return row
-        await tx.execute(_SET_ENABLED, {"the_subscription_id": subscription_id, "enabled": enabled})
+        await tx.execute(sql.SET_ENABLED, {"id": subscription_id, "enabled": enabled})
+        return await load(tx, caller, subscription_id)
+
+    row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    platform.wake.notify(subscription_key(subscription_id))
+    return _shown(row)
+
+
+async def set_window(platform: Platform, caller: Caller, subscription_id: str, window: int) -> Subscription:
+    """Change the window, and record who did it. Deliveries above a smaller one go on. Otherwise like `set_enabled`."""
+
+    async def work(tx: Transaction) -> SubscriptionRow:
+        before = (await load(tx, caller, subscription_id, lock=True)).window_size
+        if before != window:
+            await tx.execute(sql.SET_WINDOW, {"id": subscription_id, "window_size": window})
+            await audit.note(tx, caller, "subscription.window", subscription_id, {"before": before, "window": window})
         return await load(tx, caller, subscription_id)
 
     row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
@@ -220,10 +167,9 @@ async def bind(
 
     async def work(tx: Transaction) -> SubscriptionRow:
         row = await load(tx, caller, subscription_id, lock=True)
-        bound = _binding(row)
-        if bound == wanted or not (force or may_bind(bound, wanted)):
+        if row.binding == wanted or not (force or may_bind(row.binding, wanted)):
             return row
-        await bindings.write(tx, subscription_id, wanted)
+        await tx.execute(sql.SET_BINDING, {"id": subscription_id, "binding": msgspec.json.encode(wanted).decode()})
         return await load(tx, caller, subscription_id)
 
     return _shown(await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
@@ -231,10 +177,10 @@ async def bind(
 
 async def load(tx: Transaction, caller: Caller, subscription_id: str, *, lock: bool = False) -> SubscriptionRow:
     """Read a subscription, with `lock` FOR UPDATE. Raises ApiError if the caller cannot access it."""
-    row = await tx.fetch_one(_LOCK if lock else _READ, {"subscription_id": subscription_id})
+    row = await tx.fetch_one(sql.LOCK if lock else sql.READ, {"subscription_id": subscription_id})
     if row is None:
         raise not_found("subscription")
-    found = _row(row)
+    found = sql.row_of(row)
     reach(
         caller,
         namespace_id=found.namespace_id,
@@ -249,15 +195,6 @@ def _too_many(limit: int) -> ApiError:
     return ApiError(ErrorCode.RESOURCE_EXHAUSTED, f"the namespace already has {limit} subscriptions")
 
 
-def _row(row: tuple[Any, ...]) -> SubscriptionRow:
-    found = SubscriptionRow(*row)
-    return replace(found, event_types=tuple(EventType(name) for name in row[4].split(" ")), enabled=bool(found.enabled))
-
-
-def _binding(row: SubscriptionRow) -> Binding | None:
-    return None if row.binding is None else msgspec.json.decode(row.binding, type=Binding)
-
-
 def _shown(row: SubscriptionRow) -> Subscription:
     return Subscription(
         subscription_id=row.subscription_id,
@@ -268,5 +205,5 @@ def _shown(row: SubscriptionRow) -> Subscription:
         attempt_budget=row.attempt_budget,
         created_at=format_time(row.created_at),
         updated_at=format_time(row.updated_at),
-        binding=_binding(row) or msgspec.UNSET,
+        binding=row.binding or msgspec.UNSET,
     )

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
+from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.tasks import (
-    BindSubscription,
     CreateSubscription,
     DeliveryPage,
     DeliveryRecord,
@@ -80,6 +80,11 @@ async def _pause_subscription(call: Call) -> Answer:
 async def _resume_subscription(call: Call) -> Answer:
     subscription_id = call.path["subscription_id"]
     return Answer(await subscriptions.set_enabled(call.platform, call.caller, subscription_id, enabled=True))
+
+
+async def _set_window(call: Call) -> Answer:
+    subscription_id = call.path["subscription_id"]
+    return Answer(await subscriptions.set_window(call.platform, call.caller, subscription_id, call.request.window))
 
 
 async def _bind_subscription(call: Call) -> Answer:
@@ -245,6 +250,17 @@ ENDPOINTS: Final = (
         permission=Permission.EVENTS_MANAGE,
         handler=_resume_subscription,
         request=ResumeSubscription,
+        response=Subscription,
+        errors=_HIDDEN,
+    ),
+    Endpoint(
+        method="PUT",
+        path="/v1/subscriptions/{subscription_id}/window",
+        name="setSubscriptionWindow",
+        summary="Change the window. Deliveries in progress go on, also if they no longer fit.",
+        permission=Permission.EVENTS_MANAGE,
+        handler=_set_window,
+        request=SetWindow,
         response=Subscription,
         errors=_HIDDEN,
     ),

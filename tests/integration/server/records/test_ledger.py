@@ -17,11 +17,10 @@ from orbit.protocol.http.tasks import OVER, EventType, TaskState
 from orbit.protocol.json.values import new_id, parse_time
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.decide.task import Change
-from orbit.server.records import ledger
+from orbit.server.records import ledger, subscriptions
 from orbit.server.records.ledger import Ledger, TaskRow
 from orbit.server.records.migrate import migrate
 from orbit.server.services import access, operations, queues
-from orbit.server.services.events import subscriptions
 from orbit.server.services.tasks import read
 from tests.support.database.lanes import closing, undone
 from tests.support.platform.rows import rows, sql
@@ -285,16 +284,16 @@ PLANS: list[tuple[str, Statement, dict[str, Any], dict[str, tuple[str, int]]]] =
         {"namespace_id": ID, "application_id": ID, "kind": "tasks.submit", "operation_key": "a"},
         {"operations": ("PRIMARY", 1)},
     ),
-    ("read a subscription", subscriptions._READ, {"subscription_id": ID}, {"subscriptions": ("PRIMARY", 1)}),
+    ("read a subscription", subscriptions.READ, {"subscription_id": ID}, {"subscriptions": ("PRIMARY", 1)}),
     (
         "count subscriptions",
-        subscriptions._COUNT,
+        subscriptions.COUNT,
         {"namespace_id": NAMESPACE},
         {"subscriptions": ("ix_subscriptions_owner", 64)},
     ),
     (
         "list subscriptions",
-        subscriptions._LIST,
+        subscriptions.LIST,
         {"namespace_id": NAMESPACE, "application_id": ID, "queue_id": ID},
         {"subscriptions": ("ix_subscriptions_owner ix_subscriptions_queue", 64)},
     ),

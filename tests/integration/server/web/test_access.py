@@ -103,6 +103,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "rebindSubscription": Asked(body=lambda _: BINDING),
     "pauseSubscription": Asked(),
     "resumeSubscription": Asked(),
+    "setSubscriptionWindow": Asked(body=lambda _: {"window": 7}),
     "listDeliveries": Asked(),
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),

@@ -51,7 +51,7 @@ async def test_a_subscription_has_the_defaults_and_comes_back(api: Api) -> None:
         "queue_id": api.queue_id,
         "event_types": ["task.cancelled"],
         "enabled": True,
-        "window": 256,
+        "window": 1000,
         "attempt_budget": 10,
         "created_at": subscription["created_at"],
         "updated_at": subscription["created_at"],
@@ -64,7 +64,7 @@ async def test_creating_again_with_the_same_key_gives_the_same_one(api: Api) -> 
     types = ["task.failed", "task.cancelled"]
     first = await api.subscribe("a", event_types=types)
 
-    again = await api.subscribe("a", event_types=types[::-1], window=256, attempt_budget=10)
+    again = await api.subscribe("a", event_types=types[::-1], window=1000, attempt_budget=10)
     other = await api.subscribe("a", event_types=types, window=63)
 
     assert (first.status_code, again.status_code, other.status_code) == (201, 200, 409)

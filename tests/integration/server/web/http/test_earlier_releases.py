@@ -32,7 +32,7 @@ async def test_a_subscription_is_repeated_under_every_default(api):
     request = CreateSubscription(queue_id=api.queue_id, event_types=[EventType.CANCELLED])
     for name, defaults in subscription.DEFAULTS.items():
         assert getattr(request, name) == defaults[-1], "append the new default"
-    for window, status in ((64, 200), (256, 200), (7, 409)):
+    for window, status in ((64, 200), (256, 200), (1000, 200), (7, 409)):
         key = new_id()
         assert (await api.subscribe(key, window=window)).status_code == 201
         assert (await api.subscribe(key)).status_code == status

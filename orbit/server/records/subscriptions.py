@@ -1,0 +1,59 @@
+"""The rows of `subscriptions`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from sqlalchemy import bindparam, func, insert, select, update
+
+from orbit.mysql.statement import bound, compile_statement, compile_whole, same
+from orbit.protocol.http.tasks import Binding, EventType
+from orbit.server.records.tables import subscriptions
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+_ONE: Final = select(subscriptions).where(same(subscriptions, "subscription_id"))
+READ: Final = compile_statement(_ONE)
+LOCK: Final = compile_statement(_ONE.with_for_update())
+LIST: Final = compile_whole(
+    select(subscriptions).where(same(subscriptions, "namespace_id", "application_id", "queue_id"))
+)
+COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id")))
+INSERT: Final = compile_statement(insert(subscriptions))
+SET_ENABLED, SET_WINDOW, SET_BINDING = (
+    compile_statement(
+        update(subscriptions)
+        .where(subscriptions.c.subscription_id == bindparam("id"))
+        .values(**bound(subscriptions, column), updated_at=func.utc_timestamp(6))
+    )
+    for column in ("enabled", "window_size", "binding")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionRow:
+    """A row of `subscriptions`. Times are in UTC, without a time zone."""
+
+    subscription_id: str
+    namespace_id: str
+    application_id: str
+    queue_id: str
+    event_types: tuple[EventType, ...]
+    enabled: bool
+    window_size: int
+    attempt_budget: int
+    created_at: datetime
+    updated_at: datetime
+    binding: Binding | None
+
+
+def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
+    """Convert what READ, LOCK and LIST return."""
+    row = dict(zip(subscriptions.c.keys(), values, strict=True))
+    row["event_types"] = tuple(map(EventType, row["event_types"].split(" ")))
+    row["enabled"] = bool(row["enabled"])
+    row["binding"] = row["binding"] and msgspec.json.decode(row["binding"], type=Binding)
+    return SubscriptionRow(**row)
