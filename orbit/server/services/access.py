@@ -12,12 +12,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from sqlalchemy import bindparam, func, literal, literal_column, or_, select
-
-from orbit.mysql.statement import compile_statement
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.json.values import Secret
-from orbit.server.records.tables import audit, credentials, queues
+from orbit.server.records import audit, credentials, queues
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -54,38 +51,14 @@ class Caller:
     permissions: frozenset[str]
 
 
-VALID: Final = or_(credentials.c.revoked_at.is_(None), credentials.c.revoked_at > func.utc_timestamp(6))
-"""The credential was not revoked yet."""
-
-_CREDENTIALS: Final = compile_statement(
-    select(
-        credentials.c.token_sha256,
-        credentials.c.credential_id,
-        credentials.c.application_id,
-        credentials.c.namespace_id,
-        credentials.c.queue_id,
-        credentials.c.permissions,
-    ).where(credentials.c.token_sha256.in_(bindparam("digests", expanding=True)), VALID)
-)
-_QUEUE_EXISTS: Final = compile_statement(
-    select(literal(1)).where(
-        queues.c.queue_id == bindparam("queue_id"), queues.c.namespace_id == bindparam("namespace_id")
-    )
-)
+VALID: Final = credentials.VALID
 _SUCCESSORS_MAX: Final = 16
-_CREATION: Final = compile_statement(
-    select(audit.c.details)
-    .where(audit.c.object_id == bindparam("credential_id"), audit.c.action == literal_column("'credential.create'"))
-    .order_by(audit.c.audit_no)
-    .limit(literal_column("1"))
-)
-"""It reads `ix_audit_object`."""
 
 
 async def succeeds(tx: Transaction, credential_id: str, earlier_id: str) -> bool:
     """Whether a credential has replaced an earlier one, directly or after others. It was made with `rotate` then."""
     for _ in range(_SUCCESSORS_MAX):
-        row = await tx.fetch_one(_CREATION, {"credential_id": credential_id})
+        row = await tx.fetch_one(audit.CREATION, {"credential_id": credential_id})
         replaced = None if row is None else json.loads(row[0]).get("replaces")
         if replaced is None:
             return False
@@ -111,7 +84,7 @@ async def _callers(tx: Transaction, digests: Sequence[str]) -> list[Caller | Non
     found = {
         digest: Caller(credential_id, application_id, namespace_id, queue_id, frozenset(permissions.split(" ")))
         for digest, credential_id, application_id, namespace_id, queue_id, permissions in await tx.fetch(
-            _CREDENTIALS, {"digests": digests}
+            credentials.BY_TOKEN, {"digests": digests}
         )
     }
     return [found.get(digest) for digest in digests]
@@ -153,7 +126,7 @@ async def check_queue(pool: LanePool, caller: Caller, queue_id: str, limits: Lim
 
     async def work(tx: Transaction) -> bool:
         names = {"queue_id": queue_id, "namespace_id": caller.namespace_id}
-        return await tx.fetch_one(_QUEUE_EXISTS, names) is not None
+        return await tx.fetch_one(queues.EXISTS, names) is not None
 
     if await pool.read(work, budget_s=limits.transaction_s):
         raise wrong_queue()

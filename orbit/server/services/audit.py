@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from sqlalchemy import func, insert
-
-from orbit.mysql.statement import bound, compile_statement
 from orbit.protocol.json import strict
-from orbit.server.records.tables import audit
+from orbit.server.records import audit as sql
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.services.access import Caller
-
-_NOTE: Final = compile_statement(
-    insert(audit).values(
-        **bound(audit, "namespace_id", "queue_id", "actor", "action", "object_id", "details", "evidence"),
-        at=func.utc_timestamp(6),
-    )
-)
 
 
 async def note(
@@ -64,4 +54,4 @@ async def note_admin(
 
 
 async def _note(tx: Transaction, *, details: strict.Value, **row: str | None) -> None:
-    await tx.execute(_NOTE, {**row, "details": strict.canonical(details).decode()})
+    await tx.execute(sql.NOTE, {**row, "details": strict.canonical(details).decode()})

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET, Struct, UnsetType
-from sqlalchemy import bindparam, func, insert, select, update
 
-from orbit.mysql.statement import bound, compile_statement, compile_whole
 from orbit.protocol.json.values import format_time, new_id
-from orbit.server.records.attempts import NOW
-from orbit.server.records.tables import applications, credentials, namespaces, queues
+from orbit.server.records import credentials as sql
 from orbit.server.services import audit
-from orbit.server.services.access import VALID
+from orbit.server.services.responses import named, shown
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -26,48 +23,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.json import strict
     from orbit.protocol.json.values import Secret
-
-_C: Final = credentials.c
-
-_INSERT: Final = compile_statement(
-    insert(credentials).values(
-        **bound(
-            credentials, "credential_id", "application_id", "namespace_id", "queue_id", "token_sha256", "permissions"
-        ),
-        created_at=func.utc_timestamp(6),
-        revoked_at=None,
-    )
-)
-_LOCK: Final = compile_statement(
-    select(NOW, _C.revoked_at, _C.application_id, _C.namespace_id, _C.queue_id, _C.permissions)
-    .where(_C.credential_id == bindparam("credential_id"))
-    .with_for_update()
-)
-_REVOKE: Final = compile_statement(
-    update(credentials)
-    .where(_C.credential_id == bindparam("the_credential_id"))
-    .values(revoked_at=bindparam("revoked_at"))
-)
-_SHOWN: Final = (
-    select(
-        _C.credential_id,
-        applications.c.name.label("application"),
-        namespaces.c.name.label("namespace"),
-        queues.c.environment,
-        queues.c.name.label("queue"),
-        _C.queue_id,
-        _C.permissions,
-        _C.created_at,
-        _C.revoked_at,
-        NOW,
-    )
-    .join_from(credentials, applications, _C.application_id == applications.c.application_id)
-    .join(namespaces, _C.namespace_id == namespaces.c.namespace_id)
-    .join(queues, _C.queue_id == queues.c.queue_id)
-)
-_ALL: Final = compile_whole(_SHOWN)
-_VALID: Final = compile_whole(_SHOWN.where(VALID))
-_ONE: Final = compile_statement(_SHOWN.where(_C.credential_id == bindparam("credential_id")))
 
 
 class UnknownCredential(Exception):
@@ -113,7 +68,7 @@ async def create(tx: Transaction, scope: Scope, token: Secret) -> Credential:
 
 async def list_credentials(tx: Transaction, *, revoked: bool) -> list[Credential]:
     """List the valid credentials, the oldest first. With `revoked`, list the others too."""
-    rows = await tx.fetch_whole(_ALL if revoked else _VALID)
+    rows = await tx.fetch_whole(sql.ALL if revoked else sql.ALL_VALID)
     return [_shown(row) for row in sorted(rows, key=lambda row: (row[7], row[0]))]
 
 
@@ -144,7 +99,7 @@ async def _create(tx: Transaction, scope: Scope, token: Secret, details: dict[st
     credential_id = new_id()
     permissions = " ".join(scope.permissions)
     await tx.execute(
-        _INSERT,
+        sql.INSERT,
         {
             "credential_id": credential_id,
             "application_id": scope.application_id,
@@ -155,13 +110,13 @@ async def _create(tx: Transaction, scope: Scope, token: Secret, details: dict[st
         },
     )
     await _note(tx, "credential.create", credential_id, scope, {"permissions": permissions, **details})
-    row = await tx.fetch_one(_ONE, {"credential_id": credential_id})
+    row = await tx.fetch_one(sql.ONE, {"credential_id": credential_id})
     assert row is not None
     return _shown(row)
 
 
 async def _lock(tx: Transaction, credential_id: str) -> tuple[datetime, datetime | None, Scope]:
-    row = await tx.fetch_one(_LOCK, {"credential_id": credential_id})
+    row = await tx.fetch_one(sql.LOCK, {"credential_id": credential_id})
     if row is None:
         raise UnknownCredential(f"there is no credential {credential_id}")
     now, revoked_at, application_id, namespace_id, queue_id, permissions = row
@@ -175,7 +130,7 @@ async def _lock(tx: Transaction, credential_id: str) -> tuple[datetime, datetime
 
 
 async def _revoke(tx: Transaction, credential_id: str, scope: Scope, at: datetime) -> None:
-    await tx.execute(_REVOKE, {"the_credential_id": credential_id, "revoked_at": at})
+    await tx.execute(sql.REVOKE, {"the_credential_id": credential_id, "revoked_at": at})
     await _note(tx, "credential.revoke", credential_id, scope, {"revoked_at": format_time(at)})
 
 
@@ -185,19 +140,8 @@ async def _note(
     await audit.note_admin(tx, action, credential_id, details, namespace_id=scope.namespace_id, queue_id=scope.queue_id)
 
 
-def _shown(row: tuple[Any, ...]) -> Credential:
-    credential_id, application, namespace, environment, queue, queue_id, permissions, created_at, end, now = row
-    ends = UNSET if end is None else format_time(end)
-    over = end is not None and end <= now
-    return Credential(
-        credential_id=credential_id,
-        application=application,
-        namespace=namespace,
-        environment=environment,
-        queue=queue,
-        queue_id=queue_id,
-        permissions=permissions.split(" "),
-        created_at=format_time(created_at),
-        valid_until=UNSET if over else ends,
-        revoked_at=ends if over else UNSET,
-    )
+def _shown(values: tuple[Any, ...]) -> Credential:
+    (row,) = named(sql.COLUMNS, [values])
+    end = row["revoked_at"]
+    ends = {"valid_until": end, "revoked_at": None} if end and end > row["now"] else {"valid_until": None}
+    return shown(Credential, row | ends, permissions=row["permissions"].split(" "))

@@ -16,13 +16,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from sqlalchemy import bindparam, select
-
 from orbit.mysql.errors import DuplicateKey
-from orbit.mysql.rows import InsertRows
-from orbit.mysql.statement import compile_statement, same
 from orbit.protocol.errors import ApiError, ErrorCode
-from orbit.server.records.tables import operations
+from orbit.server.records import operations as sql
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Asked, Transaction
@@ -30,19 +26,6 @@ if TYPE_CHECKING:
     from orbit.server.services.access import Caller
 
 _TRIES: Final = 3
-
-_KEY: Final = ("namespace_id", "application_id", "kind", "operation_key")
-_INSERT: Final = InsertRows(operations, (*_KEY, "content_sha256", "resource_id"), {"created_at": "UTC_TIMESTAMP(6)"})
-_RECEIPT: Final = compile_statement(
-    select(operations.c.content_sha256, operations.c.resource_id).where(same(operations, *_KEY))
-)
-_KNOWN: Final = compile_statement(
-    select(operations.c.operation_key, operations.c.content_sha256, operations.c.resource_id)
-    # Without the hint, MySQL reads the whole of a small table and meets receipts that others are writing.
-    .with_hint(operations, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(same(operations, *_KEY[:-1]), operations.c.operation_key.in_(bindparam("keys", expanding=True)))
-    .with_for_update(read=True, nowait=True)
-)
 
 
 class Seen(Exception):
@@ -110,12 +93,12 @@ async def once(platform: Platform, operation: Operation, work: Callable[[Transac
 
 async def known(tx: Transaction, operation: Operation) -> bool:
     """Return whether the operation was already done, without waiting for one that is in progress."""
-    return await tx.fetch_one(_RECEIPT, operation.identity) is not None
+    return await tx.fetch_one(sql.RECEIPT, operation.identity) is not None
 
 
 async def repeated(tx: Transaction, operation: Operation) -> str | None:
     """Return the resource of the operation if it was already done with the same content."""
-    receipt = await tx.fetch_one(_RECEIPT, operation.identity)
+    receipt = await tx.fetch_one(sql.RECEIPT, operation.identity)
     return str(receipt[1]) if receipt is not None and receipt[0] == operation.content_sha256 else None
 
 
@@ -128,7 +111,7 @@ async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]
     if len(asked) == 1:
         return [None]
     scope = {name: value for name, value in asked[0].identity.items() if name != "operation_key"}
-    found = await tx.fetch(_KNOWN, scope | {"keys": sorted(one.key for one in asked)})
+    found = await tx.fetch(sql.KNOWN, scope | {"keys": sorted(one.key for one in asked)})
     known = {key: Seen((digest, resource_id)) for key, digest, resource_id in found}
     return [known.get(one.key) for one in asked]
 
@@ -143,7 +126,7 @@ def receipts(new: Sequence[Operation]) -> Asked:
         {**one.identity, "content_sha256": one.content_sha256, "resource_id": one.resource_id}
         for one in sorted(new, key=lambda one: one.key)
     ]
-    return _INSERT.of(rows), {}
+    return sql.INSERT.of(rows), {}
 
 
 def same_content(operation: Operation, receipt: tuple[str, str]) -> str:
@@ -161,7 +144,7 @@ async def settle(platform: Platform, operation: Operation, first: Callable[[], A
     """
 
     async def look(tx: Transaction) -> tuple[str, str] | None:
-        return await tx.fetch_one(_RECEIPT, operation.identity)
+        return await tx.fetch_one(sql.RECEIPT, operation.identity)
 
     for _ in range(_TRIES):
         try:

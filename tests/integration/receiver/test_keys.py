@@ -11,7 +11,7 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskState
 from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
-from orbit.server.services.tasks.listing import BY_KEY
+from orbit.server.records.task_reads import BY_KEY
 from receiver.inbox.look import KEY_INDEX, KEYED
 from receiver.settings import load_consume
 from receiver.testing import QUEUE_ID, apply, make_event

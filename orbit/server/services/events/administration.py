@@ -21,6 +21,7 @@ from orbit.server.services import audit
 from orbit.server.services.access import Caller, not_found, reach
 from orbit.server.services.events.subscriptions import load
 from orbit.server.services.operations import Operation, once
+from orbit.server.services.responses import page_of
 from orbit.server.wake import subscription_key
 
 if TYPE_CHECKING:
@@ -120,10 +121,8 @@ async def list_page(
         return await tx.fetch(sql.page(state), {"subscription_id": subscription_id, "after": start, "page": limit + 1})
 
     rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
-    deliveries = [_shown(row) for row in rows[:limit]]
-    return http_tasks.DeliveryPage(
-        deliveries=deliveries, next=deliveries[-1].delivery_id if len(rows) > limit else UNSET
-    )
+    deliveries, more = page_of([_shown(row) for row in rows], limit, lambda one: one.delivery_id)
+    return http_tasks.DeliveryPage(deliveries=deliveries, next=more)
 
 
 def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:

@@ -17,6 +17,7 @@ from orbit.protocol.json.values import format_time, parse_counter, parse_id, par
 from orbit.server.records import replay as sql
 from orbit.server.services.access import Permission, require
 from orbit.server.services.events.subscriptions import load
+from orbit.server.services.responses import fitting
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
@@ -86,16 +87,10 @@ async def read(platform: Platform, caller: Caller, subscription_id: str, event_i
     async def work(tx: Transaction) -> EventTexts:
         reader = await _reader(tx, caller, subscription_id)
         sizes: dict[str, int] = dict(await reader.fetch(sql.SIZES, event_ids=event_ids))
-        fitting: list[str] = []
-        left = platform.limits.batch_read_bytes
-        for event_id in event_ids:
-            left -= sizes.get(event_id, 0)
-            if fitting and left < 0:
-                break
-            fitting.append(event_id)
-        visible = [one for one in fitting if one in sizes]
+        first = event_ids[: fitting((sizes.get(one, 0) for one in event_ids), platform.limits.batch_read_bytes)]
+        visible = [one for one in first if one in sizes]
         texts: dict[str, str] = dict(await reader.fetch(sql.TEXTS, event_ids=visible)) if visible else {}
-        return EventTexts(texts=[texts.get(one) for one in fitting])
+        return EventTexts(texts=[texts.get(one) for one in first])
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 

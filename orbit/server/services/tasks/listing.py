@@ -7,93 +7,21 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import UNSET, Raw
-from sqlalchemy import bindparam, or_, select
 
-from orbit.mysql.statement import compile_statement, same
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
-from orbit.protocol.http.tasks import RecoverySafety, TaskPage, TaskState, TaskSummary
-from orbit.protocol.json.values import format_time
-from orbit.server.records.keys import WITH_KEY, labels_of
-from orbit.server.records.tables import audit, events, tasks
+from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary
+from orbit.server.records import audit, history
+from orbit.server.records import task_reads as sql
+from orbit.server.records.keys import labels_of
+from orbit.server.services.responses import named, page_of, shown
 from orbit.server.services.tasks import read as task_service
 
 if TYPE_CHECKING:
-    from msgspec import UnsetType
-
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
-
-_T: Final = tasks.c
-_SUMMARY: Final = (
-    _T.task_id,
-    _T.queue_id,
-    _T.handler,
-    _T.handler_version,
-    _T.payload_version,
-    _T.recovery_safety,
-    _T.state,
-    _T.version,
-    _T.attempt_count,
-    _T.retry_max_attempts,
-    _T.created_at,
-    _T.updated_at,
-    _T.deadline_at,
-    _T.priority,
-    _T.effect_uncertain,
-    _T.retry_of,
-    _T.operation_key,
-    _T.labels,
-    _T.error_code,
-    _T.cancel_requested_at,
-    _T.completed_at,
-)
-LIST: Final = compile_statement(
-    select(*_SUMMARY)
-    .with_hint(tasks, "FORCE INDEX (ix_tasks_listed)", "mysql")
-    .where(
-        _T.queue_id == bindparam("queue_id"),
-        _T.application_id == bindparam("application_id"),
-        _T.state == bindparam("state"),
-        _T.updated_at >= bindparam("at"),
-        or_(_T.updated_at > bindparam("at"), _T.task_id > bindparam("task_id")),
-    )
-    .order_by(_T.updated_at, _T.task_id)
-    .limit(bindparam("page"))
-)
-"""Read one page of the tasks of a queue and an application in one state."""
-BY_KEY: Final = compile_statement(
-    select(*_SUMMARY)
-    .select_from(WITH_KEY.join(tasks, _T.task_id == WITH_KEY.c.task_id))
-    .prefix_with("STRAIGHT_JOIN")
-    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(
-        same(tasks, "queue_id", "application_id"),
-        _T.state.in_(bindparam("states", expanding=True)),
-        _T.created_at >= bindparam("at"),
-        or_(_T.created_at > bindparam("at"), _T.task_id > bindparam("task_id")),
-    )
-    .order_by(_T.created_at, _T.task_id)
-    .limit(bindparam("page"))
-)
-"""Read one page of the tasks of a queue and an application with one key."""
-_OWNER: Final = compile_statement(
-    select(_T.namespace_id, _T.application_id, _T.queue_id).where(_T.task_id == bindparam("task_id"))
-)
-_EVENTS: Final = compile_statement(
-    select(events.c.task_version, events.c.event)
-    .where(events.c.task_id == bindparam("task_id"), events.c.task_version > bindparam("after"))
-    .order_by(events.c.task_version)
-    .limit(bindparam("page"))
-)
-_AUDIT: Final = compile_statement(
-    select(audit.c.audit_no, audit.c.at, audit.c.actor, audit.c.action, audit.c.details, audit.c.evidence)
-    .where(audit.c.object_id == bindparam("task_id"), audit.c.audit_no > bindparam("after"))
-    .order_by(audit.c.audit_no)
-    .limit(bindparam("page"))
-)
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC).replace(tzinfo=None)
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -131,11 +59,11 @@ async def list_tasks(
     at, task_id = (_EPOCH, "") if after is None else after
     wanted: dict[str, Any]
     if key is not None:
-        statement, order = BY_KEY, "created_at"
+        statement, order = sql.BY_KEY, "created_at"
         states = [one.value for one in TaskState if state in (None, one)]
         wanted = {"namespace_id": caller.namespace_id, "operation_key": key, "states": states}
     elif state is not None:
-        statement, order, wanted = LIST, "updated_at", {"state": state.value}
+        statement, order, wanted = sql.LIST, "updated_at", {"state": state.value}
     else:
         raise InvalidValue("state", "is required")
 
@@ -153,10 +81,8 @@ async def list_tasks(
         )
 
     found = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
-    rows = [dict(zip((column.name for column in _SUMMARY), row, strict=True)) for row in found]
-    shown = rows[:limit]
-    more = _cursor(shown[-1][order], shown[-1]["task_id"]) if len(rows) > limit else UNSET
-    return TaskPage(tasks=[_summary(row) for row in shown], next=more)
+    rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: _cursor(row[order], row["task_id"]))
+    return TaskPage(tasks=[_summary(row) for row in rows], next=more)
 
 
 async def list_events(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> EventPage:
@@ -165,68 +91,29 @@ async def list_events(platform: Platform, caller: Caller, task_id: str, after: i
     Few of them have a result, so a page is not much larger than the largest event. Raises ApiError NOT_FOUND or
     PERMISSION_DENIED. Safe to cancel.
     """
-    rows = await _past(platform, caller, task_id, _EVENTS, after=after, limit=limit)
-    shown = rows[:limit]
-    return EventPage(
-        events=[Raw(text.encode()) for _, text in shown], next=str(shown[-1][0]) if len(rows) > limit else UNSET
-    )
+    rows = await _past(platform, caller, task_id, history.EVENTS, after=after, limit=limit)
+    rows, more = page_of(rows, limit, lambda row: str(row[0]))
+    return EventPage(events=[Raw(text.encode()) for _, text in rows], next=more)
 
 
 async def list_audit(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> AuditPage:
     """List the manual changes to a task after the entry with number `after`, oldest first. Like `list_events`."""
-    rows = await _past(platform, caller, task_id, _AUDIT, after=after, limit=limit)
-    shown = rows[:limit]
-    entries = [
-        AuditEntry(
-            audit_no=str(audit_no),
-            at=format_time(at),
-            actor=actor,
-            action=action,
-            details=Raw(details.encode()),
-            evidence=UNSET if evidence is None else Raw(evidence.encode()),
-        )
-        for audit_no, at, actor, action, details, evidence in shown
-    ]
-    return AuditPage(entries=entries, next=str(shown[-1][0]) if len(rows) > limit else UNSET)
+    rows = await _past(platform, caller, task_id, audit.PAGE, after=after, limit=limit)
+    found = [shown(AuditEntry, row) for row in named(audit.COLUMNS, rows)]
+    entries, more = page_of(found, limit, lambda one: one.audit_no)
+    return AuditPage(entries=entries, next=more)
 
 
 async def _past(
     platform: Platform, caller: Caller, task_id: str, statement: Statement, *, after: int, limit: int
 ) -> list[tuple[Any, ...]]:
     async def work(tx: Transaction) -> list[tuple[Any, ...]]:
-        owner = await tx.fetch_one(_OWNER, {"task_id": task_id})
-        names = ("namespace_id", "application_id", "queue_id")
-        task_service.owned(caller, None if owner is None else dict(zip(names, owner, strict=True)))
+        await task_service.check_owner(tx, caller, task_id)
         return await tx.fetch(statement, {"task_id": task_id, "after": after, "page": limit + 1})
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
 def _summary(row: dict[str, Any]) -> TaskSummary:
-    return TaskSummary(
-        task_id=row["task_id"],
-        queue_id=row["queue_id"],
-        handler=row["handler"],
-        handler_version=row["handler_version"],
-        payload_version=row["payload_version"],
-        recovery_safety=RecoverySafety(row["recovery_safety"]),
-        state=TaskState(row["state"]),
-        version=str(row["version"]),
-        attempt_count=row["attempt_count"],
-        max_attempts=row["retry_max_attempts"],
-        created_at=format_time(row["created_at"]),
-        updated_at=format_time(row["updated_at"]),
-        deadline_at=format_time(row["deadline_at"]),
-        priority=row["priority"],
-        effect_uncertain=bool(row["effect_uncertain"]),
-        key=row["operation_key"] or UNSET,
-        labels=labels_of(row),
-        retry_of=UNSET if row["retry_of"] is None else row["retry_of"],
-        error_code=UNSET if row["error_code"] is None else row["error_code"],
-        cancel_requested_at=_time(row["cancel_requested_at"]),
-        completed_at=_time(row["completed_at"]),
-    )
-
-
-def _time(moment: datetime | None) -> str | UnsetType:
-    return UNSET if moment is None else format_time(moment)
+    key = row["operation_key"] or UNSET
+    return shown(TaskSummary, row, max_attempts=row["retry_max_attempts"], key=key, labels=labels_of(row))

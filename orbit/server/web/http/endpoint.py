@@ -6,9 +6,11 @@ caller has the permission.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -59,12 +61,36 @@ class Query:
     description: str
     schema: Mapping[str, Any]
     parse: Callable[[str], Any]
-    required: bool = False
+
+    @classmethod
+    def choice(cls, name: str, kind: type[StrEnum], description: str) -> Query:
+        """Return a parameter whose value is a member of `kind`."""
+
+        def parse(text: str) -> StrEnum:
+            try:
+                return kind(text)
+            except ValueError:
+                raise InvalidValue(name, f"must be one of {', '.join(kind)}") from None
+
+        schema = {"type": "string", "enum": [one.value for one in kind]}
+        return cls(name=name, description=description, schema=schema, parse=parse)
+
+    @classmethod
+    def number(cls, name: str, most: int, description: str, **more: int) -> Query:
+        """Return a parameter whose value is from 1 to `most`. `more` is for its schema."""
+
+        def parse(text: str) -> int:
+            if re.fullmatch("[1-9][0-9]{0,8}", text) is None or int(text) > most:
+                raise InvalidValue(name, f"must be an integer from 1 to {most}")
+            return int(text)
+
+        schema = {"type": "integer", "minimum": 1, "maximum": most, **more}
+        return cls(name=name, description=description, schema=schema, parse=parse)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """A request after all common checks.
+    """A request after all common checks. `id` is the one in its path, if there is one.
 
     `operation_key` is empty if the endpoint needs none. `request` is the parsed body, or None, and `document` the same
     as plain JSON values. `query` has the given parameters. `trace` is the context for a new task, if there is
@@ -75,7 +101,7 @@ class Call:
     platform: Platform
     caller: Caller
     authenticate: Callable[[], Awaitable[Caller]]
-    path: Mapping[str, str]
+    id: str
     query: Mapping[str, Any]
     operation_key: str
     request: Any
@@ -86,7 +112,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The answer of an operation. With `created`, the status is 201 instead of 200."""
+    """The answer of an operation that can create something. With `created`, the status is 201 instead of 200."""
 
     content: msgspec.Struct
     created: bool = False
@@ -96,8 +122,8 @@ class Answer:
 class Endpoint:
     """The definition of an operation. The server and the OpenAPI document both use it.
 
-    All path parameters are identifiers. If `permission` is None, any credential is enough. If all members of `request`
-    have defaults, the body may be missing. A `batch` may be larger than other requests. If its entries are checked one
+    A path has at most one parameter, an id. If `permission` is None, any credential is enough. If `request` has no
+    members, the body may be missing. A `batch` may be larger than other requests. If its entries are checked one
     by one, it is read as `entries`, but the document describes `request`. If it is `traced`, it creates a task with the
     trace context of the request.
     """
@@ -107,7 +133,7 @@ class Endpoint:
     name: str
     summary: str
     permission: Permission | None
-    handler: Callable[[Call], Awaitable[Answer]]
+    handler: Callable[[Call], Awaitable[Answer | msgspec.Struct]]
     response: type[msgspec.Struct]
     request: type[msgspec.Struct] | None = None
     entries: type[msgspec.Struct] | None = None
@@ -122,6 +148,8 @@ class Endpoint:
     def refusals(self) -> frozenset[ErrorCode]:
         """All error codes of the operation."""
         codes = _ALWAYS | self.errors
+        if "{" in self.path:
+            codes |= {ErrorCode.NOT_FOUND}
         if self.permission is not None:
             codes |= {ErrorCode.PERMISSION_DENIED}
         if self.request is not None:
@@ -168,7 +196,7 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
     caller = await authenticate()
     if endpoint.permission is not None:
         require(caller, endpoint.permission)
-    path = {name: parse_id(value, name) for name, value in request.path_params.items()}
+    ids = [parse_id(value, name) for name, value in request.path_params.items()]
     operation_key = _operation_key(request) if endpoint.keyed else ""
     query = _query(endpoint, request)
     content: msgspec.Struct | None = None
@@ -185,13 +213,13 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
         else:
             body.check_type(request)
         content, document = await body.parse(data, endpoint.entries or endpoint.request, limits)
-    return await endpoint.handler(
+    given = await endpoint.handler(
         Call(
             request_id=request_id,
             platform=platform,
             caller=caller,
             authenticate=authenticate,
-            path=path,
+            id=ids[0] if ids else "",
             query=query,
             operation_key=operation_key,
             request=content,
@@ -200,6 +228,7 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
             trace=_trace(request) if endpoint.traced else None,
         )
     )
+    return given if isinstance(given, Answer) else Answer(given)
 
 
 def _operation_key(request: Request) -> str:
@@ -222,7 +251,4 @@ def _query(endpoint: Endpoint, request: Request) -> dict[str, Any]:
         if name not in known or name in found:
             raise InvalidValue("query", "has an unknown parameter, or the same one twice")
         found[name] = known[name].parse(value)
-    for one in endpoint.query:
-        if one.required and one.name not in found:
-            raise InvalidValue(one.name, "is required")
     return found

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id
 from orbit.server.web.http.endpoint import Query
 
@@ -19,14 +17,6 @@ T = TypeVar("T")
 PAGE_DEFAULT: Final = 50
 PAGE_MAX: Final = 200
 
-_PLAIN: Final = re.compile(r"[1-9][0-9]{0,3}")
-
-
-def _limit(text: str) -> int:
-    if _PLAIN.fullmatch(text) is None or int(text) > PAGE_MAX:
-        raise InvalidValue("limit", f"must be an integer from 1 to {PAGE_MAX}")
-    return int(text)
-
 
 def paging(pattern: str, parse: Callable[[str], Any]) -> tuple[Query, ...]:
     """Return the parameters of a list whose `next` has this pattern. `parse` raises InvalidValue."""
@@ -37,12 +27,7 @@ def paging(pattern: str, parse: Callable[[str], Any]) -> tuple[Query, ...]:
             schema={"type": "string", "pattern": pattern},
             parse=parse,
         ),
-        Query(
-            name="limit",
-            description="The maximum number of entries in a page.",
-            schema={"type": "integer", "minimum": 1, "maximum": PAGE_MAX, "default": PAGE_DEFAULT},
-            parse=_limit,
-        ),
+        Query.number("limit", PAGE_MAX, "The maximum number of entries in a page.", default=PAGE_DEFAULT),
     )
 
 

@@ -4,36 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
 from orbit.protocol.json.values import parse_id, parse_time
 from orbit.server.services.access import Permission
 from orbit.server.services.events import replay
-from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
-
-
-async def _list(call: Call) -> Answer:
-    wanted = replay.Wanted(**call.query)
-    return Answer(await replay.list_page(call.platform, call.caller, call.path["subscription_id"], wanted))
-
-
-async def _read(call: Call) -> Answer:
-    return Answer(await replay.read(call.platform, call.caller, call.path["subscription_id"], call.request.event_ids))
-
-
-def _source(text: str) -> ReplaySource:
-    try:
-        return ReplaySource(text)
-    except ValueError:
-        raise InvalidValue("source", f"must be one of {', '.join(ReplaySource)}") from None
-
+from orbit.server.web.http.endpoint import Endpoint, Query
 
 _QUERY: Final = (
-    Query(
-        name="source",
-        description="Acknowledged events (the default), all since the subscription, or with tasks:read earlier ones.",
-        schema={"type": "string", "enum": [one.value for one in ReplaySource]},
-        parse=_source,
+    Query.choice(
+        "source",
+        ReplaySource,
+        "Acknowledged events (the default), all since the subscription, or with tasks:read earlier ones.",
     ),
     Query(
         name="since",
@@ -57,10 +38,9 @@ REPLAY: Final = (
         name="listReplay",
         summary="List the ids of events that can be replayed, oldest first.",
         permission=Permission.EVENTS_READ,
-        handler=_list,
+        handler=lambda call: replay.list_page(call.platform, call.caller, call.id, replay.Wanted(**call.query)),
         response=ReplayPage,
         query=_QUERY,
-        errors=frozenset({ErrorCode.NOT_FOUND}),
     ),
     Endpoint(
         method="POST",
@@ -68,9 +48,8 @@ REPLAY: Final = (
         name="readEvents",
         summary="Read the frozen texts of events. No delivery changes.",
         permission=Permission.EVENTS_CONSUME,
-        handler=_read,
+        handler=lambda call: replay.read(call.platform, call.caller, call.id, call.request.event_ids),
         request=ReadEvents,
         response=EventTexts,
-        errors=frozenset({ErrorCode.NOT_FOUND}),
     ),
 )

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.tasks import (
@@ -36,24 +36,6 @@ from orbit.server.web.http.paging import PAGING, place
 from orbit.server.web.http.replay import REPLAY
 from orbit.server.web.http.tasks import TASKS
 
-_HIDDEN: Final = frozenset({ErrorCode.NOT_FOUND})
-
-
-async def _list_queues(call: Call) -> Answer:
-    return Answer(await queues.list_queues(call.platform, call.caller))
-
-
-async def _pause_queue(call: Call) -> Answer:
-    return Answer(await queues.set_paused(call.platform, call.caller, call.path["queue_id"], paused=True))
-
-
-async def _resume_queue(call: Call) -> Answer:
-    return Answer(await queues.set_paused(call.platform, call.caller, call.path["queue_id"], paused=False))
-
-
-async def _limit_queue(call: Call) -> Answer:
-    return Answer(await queues.set_limits(call.platform, call.caller, call.path["queue_id"], call.request))
-
 
 async def _create_subscription(call: Call) -> Answer:
     assert isinstance(call.document, dict)
@@ -64,73 +46,12 @@ async def _create_subscription(call: Call) -> Answer:
     return Answer(subscription, created=created)
 
 
-async def _list_subscriptions(call: Call) -> Answer:
-    return Answer(await subscriptions.list_subscriptions(call.platform, call.caller))
-
-
-async def _get_subscription(call: Call) -> Answer:
-    return Answer(await subscriptions.get(call.platform, call.caller, call.path["subscription_id"]))
-
-
-async def _pause_subscription(call: Call) -> Answer:
-    subscription_id = call.path["subscription_id"]
-    return Answer(await subscriptions.set_enabled(call.platform, call.caller, subscription_id, enabled=False))
-
-
-async def _resume_subscription(call: Call) -> Answer:
-    subscription_id = call.path["subscription_id"]
-    return Answer(await subscriptions.set_enabled(call.platform, call.caller, subscription_id, enabled=True))
-
-
-async def _set_window(call: Call) -> Answer:
-    subscription_id = call.path["subscription_id"]
-    return Answer(await subscriptions.set_window(call.platform, call.caller, subscription_id, call.request.window))
-
-
-async def _bind_subscription(call: Call) -> Answer:
-    subscription_id, wanted = call.path["subscription_id"], call.request.binding()
-    return Answer(await subscriptions.bind(call.platform, call.caller, subscription_id, wanted, force=False))
-
-
-async def _rebind_subscription(call: Call) -> Answer:
-    subscription_id, wanted = call.path["subscription_id"], call.request.binding()
-    return Answer(await subscriptions.bind(call.platform, call.caller, subscription_id, wanted, force=True))
-
-
 async def _list_deliveries(call: Call) -> Answer:
-    subscription_id, state = call.path["subscription_id"], call.query.get("state")
-    page = await administration.list_page(call.platform, call.caller, subscription_id, *place(call, None), state=state)
+    state = call.query.get("state")
+    page = await administration.list_page(call.platform, call.caller, call.id, *place(call, None), state=state)
     if is_first_sdk(call.headers):
         page = replace(page, deliveries=[one for one in page.deliveries if one.state is not DeliveryState.DISCARDED])
     return Answer(page)
-
-
-async def _list_acknowledged(call: Call) -> Answer:
-    return Answer(await acknowledged.list_page(call.platform, call.caller, call.path["subscription_id"], call.request))
-
-
-def _parse_state(text: str) -> DeliveryState:
-    try:
-        return DeliveryState(text)
-    except ValueError:
-        raise InvalidValue("state", "is not one of the allowed states") from None
-
-
-_DELIVERY_STATE: Final = Query(
-    name="state",
-    description="Only deliveries in this state. By default all.",
-    schema={"type": "string", "enum": [state.value for state in DeliveryState]},
-    parse=_parse_state,
-)
-
-
-async def _grant_attempts(call: Call) -> Answer:
-    delivery_id = call.path["delivery_id"]
-    return Answer(await administration.grant(call.platform, call.caller, call.operation_key, delivery_id, call.request))
-
-
-async def _discard_delivery(call: Call) -> Answer:
-    return Answer(await administration.discard(call.platform, call.caller, call.path["delivery_id"]))
 
 
 ENDPOINTS: Final = (
@@ -141,7 +62,7 @@ ENDPOINTS: Final = (
         name="listQueues",
         summary="List the queues that the credential gives access to.",
         permission=None,
-        handler=_list_queues,
+        handler=lambda call: queues.list_queues(call.platform, call.caller),
         response=QueuePage,
     ),
     Endpoint(
@@ -150,10 +71,9 @@ ENDPOINTS: Final = (
         name="pauseQueue",
         summary="Give workers no more tasks from this queue. Tasks that they already have go on.",
         permission=Permission.QUEUES_MANAGE,
-        handler=_pause_queue,
+        handler=lambda call: queues.set_paused(call.platform, call.caller, call.id, paused=True),
         request=PauseQueue,
         response=Queue,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -161,10 +81,9 @@ ENDPOINTS: Final = (
         name="resumeQueue",
         summary="Give workers tasks from this queue again.",
         permission=Permission.QUEUES_MANAGE,
-        handler=_resume_queue,
+        handler=lambda call: queues.set_paused(call.platform, call.caller, call.id, paused=False),
         request=ResumeQueue,
         response=Queue,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="PUT",
@@ -172,10 +91,9 @@ ENDPOINTS: Final = (
         name="limitQueue",
         summary="Replace all limits of the queue. A limit that is not given is removed.",
         permission=Permission.QUEUES_MANAGE,
-        handler=_limit_queue,
+        handler=lambda call: queues.set_limits(call.platform, call.caller, call.id, call.request),
         request=QueueLimits,
         response=Queue,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -188,7 +106,7 @@ ENDPOINTS: Final = (
         response=Subscription,
         keyed=True,
         creates=True,
-        errors=_HIDDEN | {ErrorCode.RESOURCE_EXHAUSTED},
+        errors=frozenset({ErrorCode.NOT_FOUND, ErrorCode.RESOURCE_EXHAUSTED}),
     ),
     Endpoint(
         method="GET",
@@ -196,7 +114,7 @@ ENDPOINTS: Final = (
         name="listSubscriptions",
         summary="List the application's subscriptions on the credential's queue, oldest first.",
         permission=Permission.EVENTS_READ,
-        handler=_list_subscriptions,
+        handler=lambda call: subscriptions.list_subscriptions(call.platform, call.caller),
         response=SubscriptionPage,
     ),
     Endpoint(
@@ -205,9 +123,8 @@ ENDPOINTS: Final = (
         name="getSubscription",
         summary="Read the current state of a subscription.",
         permission=Permission.EVENTS_READ,
-        handler=_get_subscription,
+        handler=lambda call: subscriptions.get(call.platform, call.caller, call.id),
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -215,10 +132,11 @@ ENDPOINTS: Final = (
         name="bindSubscription",
         summary="Bind a subscription to a receiver, unless it has another. Return the binding that holds.",
         permission=Permission.EVENTS_CONSUME,
-        handler=_bind_subscription,
+        handler=lambda call: subscriptions.bind(
+            call.platform, call.caller, call.id, call.request.binding(), force=False
+        ),
         request=BindSubscription,
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -226,10 +144,11 @@ ENDPOINTS: Final = (
         name="rebindSubscription",
         summary="Bind a subscription to a receiver, also if it has another.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_rebind_subscription,
+        handler=lambda call: subscriptions.bind(
+            call.platform, call.caller, call.id, call.request.binding(), force=True
+        ),
         request=BindSubscription,
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -237,10 +156,9 @@ ENDPOINTS: Final = (
         name="pauseSubscription",
         summary="Send consumers no more deliveries. New events are kept for later.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_pause_subscription,
+        handler=lambda call: subscriptions.set_enabled(call.platform, call.caller, call.id, enabled=False),
         request=PauseSubscription,
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -248,10 +166,9 @@ ENDPOINTS: Final = (
         name="resumeSubscription",
         summary="Send deliveries again, including those kept during the pause.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_resume_subscription,
+        handler=lambda call: subscriptions.set_enabled(call.platform, call.caller, call.id, enabled=True),
         request=ResumeSubscription,
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="PUT",
@@ -259,10 +176,9 @@ ENDPOINTS: Final = (
         name="setSubscriptionWindow",
         summary="Change the window. Deliveries in progress go on, also if they no longer fit.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_set_window,
+        handler=lambda call: subscriptions.set_window(call.platform, call.caller, call.id, call.request.window),
         request=SetWindow,
         response=Subscription,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="GET",
@@ -272,8 +188,7 @@ ENDPOINTS: Final = (
         permission=Permission.EVENTS_READ,
         handler=_list_deliveries,
         response=DeliveryPage,
-        query=(_DELIVERY_STATE, *PAGING),
-        errors=_HIDDEN,
+        query=(Query.choice("state", DeliveryState, "Only deliveries in this state. By default all."), *PAGING),
     ),
     Endpoint(
         method="POST",
@@ -281,10 +196,9 @@ ENDPOINTS: Final = (
         name="listAcknowledged",
         summary="List the ids of the events that were acknowledged since a checkpoint.",
         permission=Permission.EVENTS_READ,
-        handler=_list_acknowledged,
+        handler=lambda call: acknowledged.list_page(call.platform, call.caller, call.id, call.request),
         request=Checkpoint,
         response=AcknowledgedPage,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -292,11 +206,13 @@ ENDPOINTS: Final = (
         name="grantAttempts",
         summary="Give a delivery more attempts. An EXPIRED delivery is sent again.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_grant_attempts,
+        handler=lambda call: administration.grant(
+            call.platform, call.caller, call.operation_key, call.id, call.request
+        ),
         request=GrantAttempts,
         response=DeliveryRecord,
         keyed=True,
-        errors=_HIDDEN | {ErrorCode.STATE_CONFLICT},
+        errors=frozenset({ErrorCode.STATE_CONFLICT}),
     ),
     Endpoint(
         method="POST",
@@ -304,10 +220,10 @@ ENDPOINTS: Final = (
         name="discardDelivery",
         summary="Give up an EXPIRED delivery for good. It then counts as acknowledged.",
         permission=Permission.EVENTS_MANAGE,
-        handler=_discard_delivery,
+        handler=lambda call: administration.discard(call.platform, call.caller, call.id),
         request=DiscardDelivery,
         response=DeliveryRecord,
-        errors=_HIDDEN | {ErrorCode.STATE_CONFLICT},
+        errors=frozenset({ErrorCode.STATE_CONFLICT}),
     ),
     *REPLAY,
 )

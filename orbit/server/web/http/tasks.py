@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Final
 
-from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.tasks import (
     CancelTask,
@@ -28,8 +27,7 @@ from orbit.server.web.http.batch import BATCH
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, paging, place
 
-_HIDDEN: Final = frozenset({ErrorCode.NOT_FOUND})
-_REFUSED: Final = _HIDDEN | {ErrorCode.STATE_CONFLICT}
+_REFUSED: Final = frozenset({ErrorCode.STATE_CONFLICT})
 
 
 async def _submit_task(call: Call) -> Answer:
@@ -48,64 +46,21 @@ async def _list_tasks(call: Call) -> Answer:
 
 
 async def _get_task(call: Call) -> Answer:
-    task_id, wait_s = call.path["task_id"], call.query.get("wait_s")
+    task_id, wait_s = call.id, call.query.get("wait_s")
     if wait_s is None:
         return Answer(await read.get(call.platform, call.caller, task_id))
     return Answer(await read.wait(call.platform, call.caller, task_id, wait_s, call.authenticate))
 
 
-async def _list_attempts(call: Call) -> Answer:
-    return Answer(await history.list_attempts(call.platform, call.caller, call.path["task_id"], *place(call, None)))
-
-
-async def _list_events(call: Call) -> Answer:
-    return Answer(await listing.list_events(call.platform, call.caller, call.path["task_id"], *place(call, 0)))
-
-
-async def _list_audit(call: Call) -> Answer:
-    return Answer(await listing.list_audit(call.platform, call.caller, call.path["task_id"], *place(call, 0)))
-
-
-async def _cancel_task(call: Call) -> Answer:
-    return Answer(await cancel.cancel(call.platform, call.caller, call.path["task_id"]))
-
-
-async def _resolve_task(call: Call) -> Answer:
-    task = await recovery.resolve(
-        call.platform,
-        call.caller,
-        call.operation_key,
-        call.path["task_id"],
-        call.request,
-    )
-    return Answer(task)
-
-
 async def _retry_task(call: Call) -> Answer:
-    accepted = await recovery.retry(call.platform, call.caller, call.operation_key, call.path["task_id"], call.trace)
+    accepted = await recovery.retry(call.platform, call.caller, call.operation_key, call.id, call.trace)
     return Answer(accepted, created=accepted.created)
 
 
-def _state(text: str) -> TaskState:
-    try:
-        return TaskState(text)
-    except ValueError:
-        raise InvalidValue("state", "is not one of the allowed states") from None
-
-
-def _wait_s(text: str) -> int:
-    if _PLAIN.fullmatch(text) is None or int(text) > _WAIT_S_MAX:
-        raise InvalidValue("wait_s", f"must be an integer from 1 to {_WAIT_S_MAX}")
-    return int(text)
-
-
-_WAIT_S_MAX: Final = Limits().task_wait_s
-_PLAIN: Final = re.compile(r"[1-9][0-9]?")
-_WAIT: Final = Query(
-    name="wait_s",
-    description="Answer when the task is over, or after this number of seconds. Absent: answer at once.",
-    schema={"type": "integer", "minimum": 1, "maximum": _WAIT_S_MAX},
-    parse=_wait_s,
+_WAIT: Final = Query.number(
+    "wait_s",
+    Limits().task_wait_s,
+    "Answer when the task is over, or after this number of seconds. Absent: answer at once.",
 )
 _LIST: Final = (
     Query(
@@ -114,12 +69,7 @@ _LIST: Final = (
         schema={"type": "string", "pattern": "^[!-~]+$", "maxLength": 128},
         parse=lambda text: parse_key(text, "key"),
     ),
-    Query(
-        name="state",
-        description="The state of the tasks.",
-        schema={"type": "string", "enum": [state.value for state in TaskState]},
-        parse=_state,
-    ),
+    Query.choice("state", TaskState, "The state of the tasks."),
     *paging(listing.CURSOR, listing.parse_cursor),
 )
 _COUNTER: Final[str] = json.loads(worker_schema())["$defs"]["counter"]["pattern"]
@@ -138,7 +88,7 @@ TASKS: Final = (
         keyed=True,
         creates=True,
         traced=True,
-        errors=_HIDDEN,
+        errors=frozenset({ErrorCode.NOT_FOUND}),
     ),
     Endpoint(
         method="GET",
@@ -160,7 +110,6 @@ TASKS: Final = (
         handler=_get_task,
         response=Task,
         query=(_WAIT,),
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="GET",
@@ -168,10 +117,9 @@ TASKS: Final = (
         name="listAttempts",
         summary="List a task's attempts with their reports, oldest first.",
         permission=Permission.TASKS_READ,
-        handler=_list_attempts,
+        handler=lambda call: history.list_attempts(call.platform, call.caller, call.id, *place(call, None)),
         response=AttemptPage,
         query=PAGING,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="GET",
@@ -179,10 +127,9 @@ TASKS: Final = (
         name="listEvents",
         summary="List a task's events by version, as consumers get them.",
         permission=Permission.TASKS_READ,
-        handler=_list_events,
+        handler=lambda call: listing.list_events(call.platform, call.caller, call.id, *place(call, 0)),
         response=EventPage,
         query=_BY_NUMBER,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="GET",
@@ -190,10 +137,9 @@ TASKS: Final = (
         name="listAudit",
         summary="List the manual changes to a task with their evidence, oldest first.",
         permission=Permission.TASKS_MANAGE,
-        handler=_list_audit,
+        handler=lambda call: listing.list_audit(call.platform, call.caller, call.id, *place(call, 0)),
         response=AuditPage,
         query=_BY_NUMBER,
-        errors=_HIDDEN,
     ),
     Endpoint(
         method="POST",
@@ -201,7 +147,7 @@ TASKS: Final = (
         name="cancelTask",
         summary="Cancel a task. If it is running, its worker is asked to stop. Safe to repeat.",
         permission=Permission.TASKS_CANCEL,
-        handler=_cancel_task,
+        handler=lambda call: cancel.cancel(call.platform, call.caller, call.id),
         request=CancelTask,
         response=Task,
         errors=_REFUSED,
@@ -212,7 +158,7 @@ TASKS: Final = (
         name="resolveTask",
         summary="Record the outcome of a task that needs review.",
         permission=Permission.TASKS_MANAGE,
-        handler=_resolve_task,
+        handler=lambda call: recovery.resolve(call.platform, call.caller, call.operation_key, call.id, call.request),
         request=ResolveTask,
         response=Task,
         keyed=True,

@@ -17,11 +17,10 @@ from orbit.protocol.http.tasks import OVER, EventType, TaskState
 from orbit.protocol.json.values import new_id, parse_time
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.decide.task import Change
-from orbit.server.records import ledger, subscriptions
+from orbit.server.records import ledger, operations, queues, subscriptions, task_reads
+from orbit.server.records.credentials import BY_TOKEN
 from orbit.server.records.ledger import Ledger, TaskRow
 from orbit.server.records.migrate import migrate
-from orbit.server.services import access, operations, queues
-from orbit.server.services.tasks import read
 from tests.support.database.lanes import closing, undone
 from tests.support.platform.rows import rows, sql
 
@@ -252,35 +251,35 @@ async def filled(mysql: MySQLServer) -> AsyncIterator[LanePool]:
 ID = "a" * 32
 NAMESPACE = "a" * 31 + "1"
 PLANS: list[tuple[str, Statement, dict[str, Any], dict[str, tuple[str, int]]]] = [
-    ("authenticate", access._CREDENTIALS, {"digests": ["0" * 64]}, {"credentials": ("uq_credentials_token", 1)}),
-    ("look for a queue", access._QUEUE_EXISTS, {"queue_id": ID, "namespace_id": ID}, {"queues": ("PRIMARY", 1)}),
-    ("read a queue", queues._QUEUE, {"queue_id": ID}, {"queues": ("PRIMARY", 1), "namespaces": ("PRIMARY", 1)}),
+    ("authenticate", BY_TOKEN, {"digests": ["0" * 64]}, {"credentials": ("uq_credentials_token", 1)}),
+    ("look for a queue", queues.EXISTS, {"queue_id": ID, "namespace_id": ID}, {"queues": ("PRIMARY", 1)}),
+    ("read a queue", queues.READ, {"queue_id": ID}, {"queues": ("PRIMARY", 1), "namespaces": ("PRIMARY", 1)}),
     ("open a ledger", ledger._LOCK_QUEUE, {"queue_id": ID}, {"queues": ("PRIMARY", 1)}),
     ("subscribers", ledger._SUBSCRIBERS, {"queue_id": ID}, {"subscriptions": ("ix_subscriptions_queue", 2)}),
     ("lock a task", ledger._LOCK_TASK, {"task_id": ID}, {"tasks": ("PRIMARY", 1)}),
-    ("read a task", read._TASK, {"task_id": ID}, {"tasks": ("PRIMARY", 1)}),
-    ("read outlines", read._OUTLINES, {"task_ids": [ID, NAMESPACE]}, {"tasks": ("PRIMARY", 2)}),
+    ("read a task", task_reads.TASK, {"task_id": ID}, {"tasks": ("PRIMARY", 1)}),
+    ("read outlines", task_reads.OUTLINES, {"task_ids": [ID, NAMESPACE]}, {"tasks": ("PRIMARY", 2)}),
     (
         "read tasks",
-        read._TASKS,
+        task_reads.TASKS,
         {"namespace_id": ID, "application_id": ID, "task_ids": [ID, NAMESPACE]},
         {"tasks": ("PRIMARY", 2)},
     ),
     (
         "sizes of tasks",
-        read._SIZES,
+        task_reads.SIZES,
         {"namespace_id": ID, "application_id": ID, "task_ids": [ID, NAMESPACE]},
         {"tasks": ("PRIMARY", 2)},
     ),
     (
         "find receipts",
-        operations._KNOWN,
+        operations.KNOWN,
         {"namespace_id": ID, "application_id": ID, "kind": "tasks.submit", "keys": ["a", "b"]},
         {"operations": ("PRIMARY", 2)},
     ),
     (
         "read a receipt",
-        operations._RECEIPT,
+        operations.RECEIPT,
         {"namespace_id": ID, "application_id": ID, "kind": "tasks.submit", "operation_key": "a"},
         {"operations": ("PRIMARY", 1)},
     ),

@@ -13,7 +13,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id, parse_time
 from orbit.protocol.worker.attempt import Disposition, Outcome
-from orbit.server.services.tasks import listing
+from orbit.server.records.task_reads import LIST
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.platform.rows import rows
@@ -396,7 +396,7 @@ async def test_listing_reads_one_range_of_one_index_and_sorts_nothing(node: Node
         "page": 2,
     }
 
-    statement = Statement("EXPLAIN FORMAT=TREE " + listing.LIST.text, listing.LIST.names, listing.LIST.constants)
+    statement = Statement("EXPLAIN FORMAT=TREE " + LIST.text, LIST.names, LIST.constants)
 
     async def explain(tx: Transaction) -> list[tuple[Any, ...]]:
         return await tx.fetch(statement, parameters)

@@ -1,0 +1,58 @@
+"""The SQL that reads tasks for callers, without locks. Only `ledger` changes them."""
+
+from typing import Final
+
+from sqlalchemy import bindparam, func, literal_column, or_, select
+
+from orbit.mysql.statement import compile_statement, same
+from orbit.server.records.keys import WITH_KEY
+from orbit.server.records.tables import tasks
+
+_T: Final = tasks.c
+COLUMNS: Final = _T.keys()
+TASK: Final = compile_statement(select(tasks).where(tasks.c.task_id == bindparam("task_id")))
+_WITHOUT_DOCUMENTS: Final = [column for column in tasks.c if column.name not in {"payload", "result"}]
+OUTLINE: Final = [column.name for column in _WITHOUT_DOCUMENTS]
+OUTLINES: Final = compile_statement(
+    select(*_WITHOUT_DOCUMENTS).where(tasks.c.task_id.in_(bindparam("task_ids", expanding=True)))
+)
+_MANY: Final = (
+    same(tasks, "namespace_id", "application_id"),
+    tasks.c.task_id.in_(bindparam("task_ids", expanding=True)),
+)
+TASKS: Final = compile_statement(select(tasks).where(*_MANY))
+SIZES: Final = compile_statement(
+    select(
+        tasks.c.task_id,
+        func.octet_length(tasks.c.payload) + func.coalesce(func.octet_length(tasks.c.result), literal_column("0")),
+    ).where(*_MANY)
+)
+LIST: Final = compile_statement(
+    select(*_WITHOUT_DOCUMENTS)
+    .with_hint(tasks, "FORCE INDEX (ix_tasks_listed)", "mysql")
+    .where(
+        _T.queue_id == bindparam("queue_id"),
+        _T.application_id == bindparam("application_id"),
+        _T.state == bindparam("state"),
+        _T.updated_at >= bindparam("at"),
+        or_(_T.updated_at > bindparam("at"), _T.task_id > bindparam("task_id")),
+    )
+    .order_by(_T.updated_at, _T.task_id)
+    .limit(bindparam("page"))
+)
+"""Read one page of the tasks of a queue and an application in one state."""
+BY_KEY: Final = compile_statement(
+    select(*_WITHOUT_DOCUMENTS)
+    .select_from(WITH_KEY.join(tasks, _T.task_id == WITH_KEY.c.task_id))
+    .prefix_with("STRAIGHT_JOIN")
+    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(
+        same(tasks, "queue_id", "application_id"),
+        _T.state.in_(bindparam("states", expanding=True)),
+        _T.created_at >= bindparam("at"),
+        or_(_T.created_at > bindparam("at"), _T.task_id > bindparam("task_id")),
+    )
+    .order_by(_T.created_at, _T.task_id)
+    .limit(bindparam("page"))
+)
+"""Read one page of the tasks of a queue and an application with one key."""
