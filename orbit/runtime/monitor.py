@@ -22,6 +22,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
+import h11
 import msgspec
 
 from orbit.runtime.logs import get_logger
@@ -222,7 +223,7 @@ async def _serve(connection: socket.socket, answer: Answer, places: _Places) -> 
     try:
         async with asyncio.timeout(EXCHANGE_S):
             await _exchange(reader, writer, answer, places)
-    except (OSError, EOFError, TimeoutError, asyncio.LimitOverrunError):
+    except (OSError, EOFError, TimeoutError):
         pass  # the client's problem
     finally:
         # Does nothing after a complete exchange. Otherwise, the rest of an answer would wait for the client for ever.
@@ -234,43 +235,49 @@ async def _exchange(
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
-    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-    places.busy(task)
-    method, _, rest = head.partition("\r\n")[0].partition(" ")
-    page = await _page(method, _request(rest.partition(" ")[0], head), answer)
-    lines = (
-        f"HTTP/1.1 {page.status.value} {page.status.phrase}",
-        f"Content-Type: {page.content_type}",
-        f"Content-Length: {len(page.body)}",
-        "Cache-Control: no-store",
-        "Connection: close",
-        *(f"{name}: {value}" for name, value in page.headers.items()),
-    )
-    writer.write("\r\n".join(lines).encode() + b"\r\n\r\n" + (b"" if method == "HEAD" else page.body))
+    http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES)
+    try:
+        head = await _read_head(reader, http)
+    except h11.RemoteProtocolError as error:
+        page, with_body = plain(HTTPStatus(error.error_status_hint)), True
+    else:
+        places.busy(task)
+        page, with_body = await _page(head, answer), head.method != b"HEAD"
+    headers = [
+        ("Content-Type", page.content_type),
+        ("Content-Length", str(len(page.body))),
+        ("Cache-Control", "no-store"),
+        ("Connection", "close"),
+        *page.headers.items(),
+    ]
+    response = h11.Response(status_code=page.status, reason=page.status.phrase, headers=headers)
+    writer.write(http.send(response) + (page.body if with_body else b""))
     if writer.can_write_eof():
         writer.write_eof()
     await writer.drain()
     places.idle(task)
     # The client closes first. Closing here while it still sends would reset the connection before it can read.
-    while await reader.read(HEAD_BYTES):
-        pass
+    while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
+        await asyncio.sleep(PAUSE_S)
 
 
-def _request(target: str, head: str) -> Request:
-    """Return the request with this target and head. What is not as it should be is left out."""
-    path, _, query = target.partition("?")
-    headers: dict[str, str] = {}
-    for line in head.split("\r\n")[1:]:
-        name, colon, value = line.partition(":")
-        if colon:
-            name = name.lower()
-            headers[name] = f"{headers[name]}, {value.strip()}" if name in headers else value.strip()
-    return Request(unquote(path), dict(parse_qsl(query)), headers)
+async def _read_head(reader: asyncio.StreamReader, http: h11.Connection) -> h11.Request:
+    while (event := http.next_event()) is h11.NEED_DATA:
+        # h11 only limits a head that is incomplete, so it gets small parts.
+        http.receive_data(await reader.read(1024))
+    if isinstance(event, h11.Request):
+        return event
+    raise EOFError
 
 
-async def _page(method: str, request: Request, answer: Answer) -> Page:
-    if method not in {"GET", "HEAD"}:
+async def _page(head: h11.Request, answer: Answer) -> Page:
+    if head.method not in {b"GET", b"HEAD"}:
         return plain(HTTPStatus.METHOD_NOT_ALLOWED)
+    path, _, query = head.target.decode().partition("?")
+    headers: dict[str, str] = {}
+    for name, value in ((name.decode(), value.decode("latin-1")) for name, value in head.headers):
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    request = Request(unquote(path), dict(parse_qsl(query)), headers)
     try:
         return await answer(request)
     except Exception:  # noqa: BLE001 - a defect in a page must not look like a dead process

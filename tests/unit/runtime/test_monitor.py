@@ -57,7 +57,8 @@ async def ask(address: Address, request: str) -> bytes:
         ("POST /livez HTTP/1.1", 405, b"Method Not Allowed\n"),
         ("GET /other HTTP/1.1", 404, b"Not Found\n"),
         ("GET /broken HTTP/1.1", 500, b"Internal Server Error\n"),
-        ("nonsense", 405, b"Method Not Allowed\n"),
+        ("nonsense", 400, b"Bad Request\n"),
+        ("GET /livez HTTP/1.1\r\nHost: second", 400, b"Bad Request\n"),
     ],
 )
 async def test_each_request_has_its_answer(request_line: str, status: int, body: bytes) -> None:
@@ -73,8 +74,8 @@ async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are
     monkeypatch.setattr(monitor, "EXCHANGE_S", 3.0)
     async with monitoring(ANY, PAGES) as address:
         reader, writer = await asyncio.open_connection(*address)  # says nothing
-        assert await ask(address, "GET /livez HTTP/1.1\r\nX: " + "x" * 1_000_000) == b""
-        assert b"200 OK" in await ask(address, "GET /livez HTTP/1.1\r\n\r\n")
+        assert b" 431 " in await ask(address, "GET /livez HTTP/1.1\r\nX: " + "x" * 40_000)
+        assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
         assert await received(reader) == b""
         writer.close()
 
@@ -90,9 +91,9 @@ async def test_a_client_that_does_not_read_is_dropped(monkeypatch: pytest.Monkey
 
     async with monitoring(ANY, {**PAGES, "/large": large}) as address, asyncio.timeout(LONG_S):
         with socket.create_connection(address) as client:
-            client.sendall(b"GET /large HTTP/1.1\r\n\r\n")
+            client.sendall(b"GET /large HTTP/1.0\r\n\r\n")
             await taken.wait()
-            while not await ask(address, "GET /livez HTTP/1.1\r\n\r\n"):
+            while not await ask(address, "GET /livez HTTP/1.0\r\n\r\n"):
                 await asyncio.sleep(0.01)  # until the other connection has lost the only place
 
 
@@ -100,7 +101,7 @@ async def test_a_new_connection_replaces_the_one_that_has_been_silent_longest(mo
     monkeypatch.setattr(monitor, "EXCHANGE_S", 600.0)
     async with monitoring(ANY, PAGES) as address:
         silent = [await asyncio.open_connection(*address) for _ in range(monitor.CONNECTIONS + 3)]
-        assert b"200 OK" in await ask(address, "GET /livez HTTP/1.1\r\n\r\n")
+        assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
         for reader, _ in silent[:4]:
             assert await received(reader) == b""
     for _, writer in silent:
@@ -117,9 +118,9 @@ async def test_a_connection_whose_request_is_being_answered_keeps_its_place(monk
         return await alive()
 
     async with monitoring(ANY, {**PAGES, "/slow": slow}) as address, asyncio.TaskGroup() as group:
-        first = group.create_task(ask(address, "GET /slow HTTP/1.1\r\n\r\n"))
+        first = group.create_task(ask(address, "GET /slow HTTP/1.0\r\n\r\n"))
         await taken.wait()
-        second = group.create_task(ask(address, "GET /livez HTTP/1.1\r\n\r\n"))
+        second = group.create_task(ask(address, "GET /livez HTTP/1.0\r\n\r\n"))
         await asyncio.wait({second}, timeout=0.1)
         assert not second.done()
         release.set()
