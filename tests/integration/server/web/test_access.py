@@ -364,8 +364,11 @@ async def test_a_delivery_is_only_settled_by_who_has_its_lease(owner: Owner, pla
         EventsClient.open(url, token, other) as neighbour,
         EventsClient.open(url, stranger["token"], strange) as outsider,
     ):
+        # One after the other, because deliveries that are leased together share their secret.
+        await consumer.capacity(1)
+        first = (await consumer.delivery()).proof
         await consumer.capacity(2)
-        first, second = [(await consumer.delivery()).proof for _ in range(2)]
+        second = (await consumer.delivery()).proof
         for name, body in OF_DELIVERIES.items():
             for who in (neighbour, outsider):
                 (foreign,) = (await who.request(name, body(first))).verdicts
