@@ -16,10 +16,6 @@ DELIVERIES_MOST: Final = 50
 
 _LIMITED: Final = "/*+ MAX_EXECUTION_TIME(2000) */"
 _QUEUE: Final = "CONCAT(n.name, '/', q.environment, '/', q.name)"
-# The column has this character set. With another one, MySQL would not use the index.
-_STATES: Final = " UNION ALL ".join(
-    f"SELECT CONVERT('{state.value}' USING ascii) COLLATE ascii_bin AS state" for state in TaskState
-)
 
 FIND: Final = Statement(
     """
@@ -50,23 +46,32 @@ KEYED: Final = Statement(
 )
 """The tasks with an operation key, newest first. The receipts find those of older nodes."""
 
-TASKS: Final = Statement(
-    f"""
-    SELECT {_LIMITED} found.task_id, found.handler, found.state, found.updated_at, found.attempt_count,
-        found.error_code, a.name
-    FROM applications AS a JOIN ({_STATES}) AS s JOIN LATERAL (
-        SELECT task_id, handler, state, updated_at, attempt_count, error_code
-        FROM tasks FORCE INDEX (ix_tasks_listed)
-        WHERE queue_id = %s AND application_id = a.application_id AND state = s.state
-            AND updated_at <= %s AND (updated_at < %s OR task_id < %s)
-        ORDER BY updated_at DESC, task_id DESC LIMIT %s
+APPLICATIONS: Final = Statement(
+    """
+    SELECT a.application_id, a.name FROM applications AS a JOIN LATERAL (
+        SELECT 1 FROM tasks FORCE INDEX (ix_tasks_listed)
+        WHERE queue_id = %s AND application_id = a.application_id LIMIT 1
     ) AS found
-    WHERE s.state IN (%s)
-    ORDER BY found.updated_at DESC, found.task_id DESC LIMIT %s
-    """,  # noqa: S608 - made of constants
-    ("queue_id", "at", "at", "task_id", "count", "states", "count"),
+    """,
+    ("queue_id",),
 )
-"""The tasks of a queue in some states that changed last before a position, newest first."""
+"""The applications that have tasks in a queue."""
+
+# Not a join with applications or states: MySQL only starts at the position if the columns before it are constants.
+TASKS: Final = Statement(
+    " UNION ALL ".join(
+        f"""(
+        SELECT {"" if number else _LIMITED} task_id, handler, state, updated_at, attempt_count, error_code
+        FROM tasks FORCE INDEX (ix_tasks_listed)
+        WHERE queue_id = %s AND application_id = %s AND state = '{state}' AND '{state}' IN (%s)
+            AND (updated_at < %s OR (updated_at = %s AND task_id < %s))
+        ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC, task_id DESC LIMIT %s
+        )"""  # noqa: S608 - made of constants
+        for number, state in enumerate(TaskState)
+    ),
+    ("queue_id", "application_id", "states", "at", "at", "task_id", "count") * len(TaskState),
+)
+"""For each of some states, an application's tasks in a queue that changed last before a position."""
 
 QUEUE: Final = Statement(
     f"""

@@ -20,6 +20,7 @@ from orbit.server.records.tables import (
     worker_instances,
     worker_receipts,
 )
+from orbit.server.records.task_reads import after
 
 if TYPE_CHECKING:
     from sqlalchemy import BindParameter
@@ -49,8 +50,7 @@ OLD: Final = compile_statement(
         _T.queue_id == bindparam("queue_id"),
         _T.application_id == bindparam("application_id"),
         _T.state == bindparam("state"),
-        _T.updated_at >= bindparam("from"),
-        (_T.updated_at > bindparam("from")) | (_T.task_id > bindparam("after")),
+        after(_T.updated_at),
         _BEFORE,
     )
     .order_by(_T.queue_id, _T.application_id, _T.state, _T.updated_at, _T.task_id)

@@ -1,8 +1,8 @@
 """The SQL that reads tasks for callers, without locks. Only `ledger` changes them."""
 
-from typing import Final
+from typing import Any, Final
 
-from sqlalchemy import bindparam, func, literal_column, or_, select
+from sqlalchemy import ColumnElement, bindparam, func, literal_column, select
 
 from orbit.mysql.statement import compile_statement, same
 from orbit.server.records.keys import WITH_KEY
@@ -10,6 +10,13 @@ from orbit.server.records.tables import tasks
 
 _T: Final = tasks.c
 COLUMNS: Final = _T.keys()
+
+
+def after(time: ColumnElement[Any]) -> ColumnElement[bool]:
+    """Return the condition for tasks after `at` and `task_id`. In this form, MySQL starts exactly there in an index."""
+    return (time > bindparam("at")) | ((time == bindparam("at")) & (_T.task_id > bindparam("task_id")))
+
+
 TASK: Final = compile_statement(select(tasks).where(tasks.c.task_id == bindparam("task_id")))
 _WITHOUT_DOCUMENTS: Final = [column for column in tasks.c if column.name not in {"payload", "result"}]
 OUTLINE: Final = [column.name for column in _WITHOUT_DOCUMENTS]
@@ -34,8 +41,7 @@ LIST: Final = compile_statement(
         _T.queue_id == bindparam("queue_id"),
         _T.application_id == bindparam("application_id"),
         _T.state == bindparam("state"),
-        _T.updated_at >= bindparam("at"),
-        or_(_T.updated_at > bindparam("at"), _T.task_id > bindparam("task_id")),
+        after(_T.updated_at),
     )
     .order_by(_T.updated_at, _T.task_id)
     .limit(bindparam("page"))
@@ -49,8 +55,7 @@ BY_KEY: Final = compile_statement(
     .where(
         same(tasks, "queue_id", "application_id"),
         _T.state.in_(bindparam("states", expanding=True)),
-        _T.created_at >= bindparam("at"),
-        or_(_T.created_at > bindparam("at"), _T.task_id > bindparam("task_id")),
+        after(_T.created_at),
     )
     .order_by(_T.created_at, _T.task_id)
     .limit(bindparam("page"))

@@ -65,9 +65,7 @@ class Retention:
             for state in sorted(COMPLETED):
                 place: tuple[datetime, str] = (_LONG_AGO, "")
                 scope = {"queue_id": queue_id, "application_id": application_id, "state": state.value, "days": days}
-                while rows := await self._fetch(
-                    sql.OLD, **scope, **{"from": place[0], "after": place[1], "page": PAGE}
-                ):
+                while rows := await self._fetch(sql.OLD, **scope, at=place[0], task_id=place[1], page=PAGE):
                     yield [task_id for _, task_id in rows]
                     place = rows[-1]
 

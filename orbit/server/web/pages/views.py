@@ -142,7 +142,12 @@ class Pages:
             "at": at.replace(tzinfo=None),
             "task_id": task_id,
         }
-        rows = await tx.fetch(browse.TASKS, {**given, "count": TASKS + 1})
+        rows = [
+            (*row, application)
+            for application_id, application in await tx.fetch(browse.APPLICATIONS, {"queue_id": queue_id})
+            for row in await tx.fetch(browse.TASKS, {**given, "application_id": application_id, "count": TASKS + 1})
+        ]
+        rows.sort(key=lambda row: (row[3], row[0]), reverse=True)
         names = ("task_id", "handler", "state", "updated_at", "attempts", "error_code", "application")
         tasks = [dict(zip(names, row, strict=True)) for row in rows[:TASKS]]
         state = states[0] if len(states) == 1 else None
