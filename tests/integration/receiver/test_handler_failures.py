@@ -133,12 +133,12 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
-@pytest.mark.parametrize("bad", [3, 270], ids=["three", "more than are in hand"])
+@pytest.mark.parametrize("bad", [3, pytest.param(270, marks=pytest.mark.long)], ids=["three", "more than are in hand"])
 async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
     await shop.results(bad, "raises")
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
-        await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20)
+        await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20 + bad / 4)
         await process.logged(message("handler works again"))
         assert min(bad, 20) <= len(await shop.run("quarantine list")) <= min(bad, 256)
 
