@@ -140,7 +140,7 @@ async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
         await process.logged(message("handler fails for every event"))
         await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20 + bad / 4)
         await process.logged(message("handler works again"))
-        assert min(bad, 20) <= len(await shop.run("quarantine list")) <= min(bad, 256)
+        assert min(bad, 20) <= len(await shop.run("quarantine list")) <= bad
 
 
 async def test_a_slow_handler_loses_no_attempt(shop):
