@@ -7,14 +7,12 @@ import re
 import secrets
 import socket
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from orbit.mysql.group_commit import GroupCommit, GroupLimits
-from orbit.server.leftovers import Leftovers
+from orbit.server.handoff import Handoff
 from orbit.server.reads import GroupedReads
 from orbit.server.tally import Tally
-from orbit.server.unsent import Unsent
-from orbit.server.waiting import Waiting
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -39,9 +37,7 @@ class Platform:
     `node` is its name in events, attempts and the audit; it changes with each start. `draining` is set when the node
     must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in groups, and
     `reads` for frequent reads. Other transactions use `pool`. `tally` counts requests and sessions.
-    `idle` has the worker sessions that wait for tasks (`services.workers.direct`), and the consumers that wait for
-    events (`services.offers`). `leftovers` has the tasks that were found but not claimed, and `unsent` the
-    deliveries that were leased and not sent (`services.events.returns`).
+    `handoff` has the sessions that wait for tasks or events.
     """
 
     pool: LanePool
@@ -50,14 +46,12 @@ class Platform:
     draining: asyncio.Event = field(default_factory=asyncio.Event)
     node: str = field(default_factory=_node_name)
     tally: Tally = field(default_factory=Tally)
-    idle: Waiting[Any] = field(default_factory=Waiting)
-    unsent: Unsent = field(default_factory=Unsent)
     commits: GroupCommit = field(init=False)
     reads: GroupedReads = field(init=False)
-    leftovers: Leftovers = field(init=False)
+    handoff: Handoff = field(init=False)
 
     def __post_init__(self) -> None:
         """Create the parts that need others."""
-        object.__setattr__(self, "leftovers", Leftovers(self.wake))
+        object.__setattr__(self, "handoff", Handoff(self.draining))
         object.__setattr__(self, "commits", GroupCommit(self.pool, _GROUPS))
         object.__setattr__(self, "reads", GroupedReads(self.pool, self.limits.transaction_s))

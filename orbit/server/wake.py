@@ -18,12 +18,14 @@ No notification is lost between the check and the wait: after a notification sin
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager
-from itertools import count
-from typing import Final
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
 
-_SERIALS_MAX: Final = 1_024
+from orbit.mysql.errors import Stage
+
+if TYPE_CHECKING:
+    from orbit.mysql.transaction import Transaction
 
 
 def subscription_key(subscription_id: str) -> str:
@@ -72,6 +74,12 @@ class Watch:
         """Notify only this task."""
         self._notified.set()
 
+    def interrupt(self) -> None:
+        """End a `wait` that is in progress, without a notification."""
+        if not self.notified:
+            self._notified.set()
+            self._notified.clear()
+
     @property
     def notified(self) -> bool:
         """Whether there was a notification since `arm`."""
@@ -79,12 +87,10 @@ class Watch:
 
     async def wait(self, timeout_s: float) -> bool:
         """Wait at most `timeout_s` for a notification since `arm`. Return whether there was one. Safe to cancel."""
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._notified.wait()
-        except TimeoutError:
-            return self._notified.is_set()
-        return True
+        return self.notified
 
 
 class Wake:
@@ -92,8 +98,6 @@ class Wake:
 
     def __init__(self) -> None:
         self._watches: dict[str, set[Watch]] = {}
-        self._serials: dict[str, int] = {}
-        self._numbers = count()
 
     @contextmanager
     def watch(self, *keys: str) -> Iterator[Watch]:
@@ -114,20 +118,17 @@ class Wake:
         """Return the rest of each key that is watched now and has this prefix."""
         return [key[len(prefix) :] for key in self._watches if key.startswith(prefix)]
 
-    def serial(self, key: str) -> int:
-        """Return a number that is different after the next notification for `key`.
+    def after(self, tx: Transaction, keys: Collection[str]) -> None:
+        """Notify after the COMMIT, also if it is unconfirmed or its caller was cancelled. `keys` can grow till then."""
 
-        It can also change without one, because only a limited number of keys is remembered.
-        """
-        serial = self._serials.get(key)
-        if serial is None:
-            if len(self._serials) >= _SERIALS_MAX:
-                del self._serials[next(iter(self._serials))]
-            serial = self._serials[key] = next(self._numbers)
-        return serial
+        def over(stage: Stage) -> None:
+            if stage in {Stage.COMMITTED, Stage.COMMITTING}:
+                for key in keys:
+                    self.notify(key)
+
+        tx.when_over(over)
 
     def notify(self, key: str) -> None:
-        """Notify all tasks that watch `key` now. Call this after COMMIT, never before."""
-        self._serials.pop(key, None)
+        """Notify all tasks that watch `key` now. In a transaction, use `after`."""
         for watch in self._watches.get(key, ()):
             watch.notify()

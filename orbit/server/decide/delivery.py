@@ -88,20 +88,6 @@ OVER: Final = frozenset({DeliveryState.ACKED, DeliveryState.DISCARDED})
 consumer has stored the event."""
 
 
-@dataclass(slots=True, kw_only=True)
-class FirstLease:
-    """The first lease of a new delivery. The ledger fills in the last members if it creates one."""
-
-    subscription_id: str
-    consumer_id: str
-    secret_sha256: str = field(repr=False)
-    until: datetime
-    delivery_id: str = ""
-    attempt_budget: int = 0
-    event: str = field(default="", repr=False)
-    trace: str | None = None
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """The facts about a delivery from its locked row, and the time of the database (`now`).

@@ -1,4 +1,4 @@
-"""Decide which task is assigned first, and to which time window a start belongs. No I/O."""
+"""Decide how many tasks may be assigned, and to which time window a start belongs. No I/O."""
 
 from __future__ import annotations
 
@@ -9,14 +9,7 @@ PRIORITY_MAX: Final = 9
 AGE_S: Final = 30
 """The priority of a waiting task grows by one after each such period, in seconds."""
 
-_SECOND: Final = timedelta(seconds=1)
 _FIRST_WINDOW: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - as the database gives times
-
-
-def place(now: datetime, *, priority: int, available_at: datetime, task_id: str) -> tuple[int, datetime, str]:
-    """Return the sort key for assigning tasks: min(9, priority + waited_s // 30) descending, then due time, then id."""
-    waited_s = (now - available_at) // _SECOND
-    return -min(PRIORITY_MAX, priority + waited_s // AGE_S), available_at, task_id
 
 
 def window_start(now: datetime, window_ms: int) -> datetime:

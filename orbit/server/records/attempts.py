@@ -7,11 +7,24 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from sqlalchemy import ColumnClause, and_, bindparam, delete, func, insert, literal_column, select, update
+from sqlalchemy import (
+    ColumnClause,
+    Select,
+    and_,
+    bindparam,
+    delete,
+    func,
+    insert,
+    literal_column,
+    select,
+    union_all,
+    update,
+)
 from sqlalchemy.dialects.mysql import insert as upsert
 
 from orbit.mysql.rows import InsertRows, UpdateRows
 from orbit.mysql.statement import compile_statement
+from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.records.ledger import NEEDED
 from orbit.server.records.tables import (
     attempts,
@@ -206,4 +219,31 @@ FORGET_WINDOWS: Final = compile_statement(
     delete(queue_starts).where(
         and_(queue_starts.c.queue_id == bindparam("queue_id"), queue_starts.c.window_start < bindparam("window_start"))
     )
+)
+
+
+# For the sweeper.
+def _leases_over(state: AttemptState) -> Select[Any]:
+    return (
+        select(attempts.c.queue_id, attempts.c.task_id, attempts.c.attempt_id)
+        .with_hint(attempts, "FORCE INDEX (ix_attempts_lease)", "mysql")
+        .where(attempts.c.state == literal_column(f"'{state.value}'"), attempts.c.lease_until <= NOW)
+        .order_by(attempts.c.lease_until)
+        .limit(bindparam("batch"))
+    )
+
+
+LEASES_OVER: Final = compile_statement(union_all(_leases_over(AttemptState.LEASED), _leases_over(AttemptState.RUNNING)))
+OVERDUE: Final = compile_statement(
+    select(tasks.c.queue_id, tasks.c.task_id)
+    .with_hint(tasks, "FORCE INDEX (ix_tasks_overdue)", "mysql")
+    .where(tasks.c.state == literal_column("'WAITING'"), tasks.c.start_before <= NOW)
+    .order_by(tasks.c.start_before)
+    .limit(bindparam("batch"))
+)
+OVERDUE_TASK: Final = (*NEEDED, tasks.c.deadline_at, tasks.c.latest_start_at)
+LOCK_OVERDUE: Final = compile_statement(
+    select(*OVERDUE_TASK)
+    .where(tasks.c.task_id == bindparam("task_id"), tasks.c.state == literal_column("'WAITING'"))
+    .with_for_update(skip_locked=True)
 )

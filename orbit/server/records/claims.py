@@ -5,10 +5,9 @@ order changes with time, so no index can have it. But of two tasks with the same
 that was available first always comes first. The index `ix_tasks_dispatch` has this order.
 
 So for tasks without a key, it is enough to read the first ones of each capability and priority. They are read without
-locks, sorted, and then locked by primary key. In the index, tasks with a key follow after them, key by key. They are
-read in pages. If a page ends between two tasks of a key, the first tasks of each of its priorities are read too, and
-the next page begins with the next key. So the cost does not depend on the length of the queue, or on the number of
-tasks that wait for one key (`services.workers.candidates`).
+locks, sorted, and then locked by primary key. For tasks with a key, pages of `ix_tasks_turn` tell which free keys have
+tasks that are due, and then the first tasks of these keys are read in the same way. Each page begins with another turn,
+so it skips the rest of a long line for one key (`services.workers.candidates`).
 
 Both queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
 """
@@ -42,7 +41,7 @@ _ABLE: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (
                    handler_version {_NAME.format(length=64, name="handler_version")},
                    payload_version {_NAME.format(length=64, name="payload_version")},
                    concurrency_key {_NAME.format(length=128, name="concurrency_key")})) AS able"""
-_WAITING: Final = """queue_id = %s AND state = 'WAITING' AND handler = able.handler
+_CAPABLE: Final = """queue_id = %s AND handler = able.handler
                   AND handler_version = able.handler_version AND payload_version = able.payload_version"""
 _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, UTC_TIMESTAMP(6)) DIV {AGE_S})"
 
@@ -59,7 +58,7 @@ def _heads(key: str) -> Statement:
           CROSS JOIN LATERAL (
                SELECT task_id, priority, available_at, concurrency_key
                  FROM tasks FORCE INDEX (ix_tasks_dispatch)
-                WHERE {_WAITING} AND concurrency_key {key} AND priority = level.number
+                WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key {key} AND priority = level.number
                   AND start_before > UTC_TIMESTAMP(6)
                 ORDER BY {_ORDER}, task_id
                 LIMIT %s) AS due
@@ -75,29 +74,28 @@ CANDIDATES: Final = _heads("IS NULL")
 """The first tasks without a key. All these queries return rank, available_at, task_id and key."""
 HEADS: Final = _heads("= able.concurrency_key")
 """The first tasks of some keys. Each key is given with its capability."""
-LAST_KEYS: Final = Statement(
+_DUE: Final = "key_turn < CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
+CANDIDATES_AND_KEYED: Final = Statement(
     f"""
-    SELECT able.number - 1 AS number,
-           (SELECT concurrency_key FROM tasks FORCE INDEX (ix_tasks_dispatch) WHERE {_WAITING}
-             ORDER BY {", ".join(f"{one} DESC" for one in _ORDER.split(", "))} LIMIT 1) AS last_key
+    ({CANDIDATES.text}) UNION ALL
+    SELECT able.number - 1, NULL, NULL, NULL
       FROM {_ABLE}
+      CROSS JOIN LATERAL (
+           SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
+            ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1) AS earliest
+     WHERE {_DUE}
     """,  # noqa: S608 - made of constants
-    ("queue_id", "capabilities"),
+    (*CANDIDATES.names, "capabilities", "queue_id"),
 )
-"""The last key with waiting tasks, for each capability, or NULL."""
-CANDIDATES_AND_LAST_KEYS: Final = Statement(
-    f"({CANDIDATES.text}) UNION ALL (SELECT number, NULL, NULL, last_key FROM ({LAST_KEYS.text}) AS last)",  # noqa: S608 - made of constants
-    (*CANDIDATES.names, *LAST_KEYS.names),
-)
-"""Both in one statement: a row without a time has the number of a capability and its last key."""
+"""CANDIDATES, and a row without a time for each capability whose tasks with keys are not all delayed: its number."""
 KEYED_PAGE: Final = Statement(
     f"""
     WITH page AS (
-         SELECT task_id, concurrency_key, priority, available_at, start_before
-           FROM tasks FORCE INDEX (ix_tasks_dispatch)
-          WHERE queue_id = %s AND state = 'WAITING' AND handler = %s AND handler_version = %s AND payload_version = %s
-            AND concurrency_key > %s
-          ORDER BY {_ORDER}, task_id
+         SELECT task_id, concurrency_key, priority, available_at, start_before, key_turn
+           FROM tasks FORCE INDEX (ix_tasks_turn)
+          WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
+            AND key_turn > %s AND {_DUE}
+          ORDER BY key_turn, task_id
           LIMIT %s),
          found AS (
          SELECT page.*, {_RANK} AS place,
@@ -113,8 +111,8 @@ KEYED_PAGE: Final = Statement(
     (SELECT place, available_at, task_id, concurrency_key FROM ready WHERE turn = 1
       ORDER BY place DESC, available_at, task_id LIMIT %s)
     UNION ALL
-    (SELECT COUNT(*) OVER (), NULL, IF(taken, 'taken', 'free'), concurrency_key
-       FROM found ORDER BY concurrency_key DESC LIMIT 1)
+    (SELECT COUNT(*) OVER (), NULL, key_turn, IF(taken, NULL, concurrency_key)
+       FROM found ORDER BY key_turn DESC LIMIT 1)
     """,  # noqa: S608 - made of constants
     (
         *("queue_id", "handler", "handler_version", "payload_version", "after", "page", "queue_id"),
@@ -123,7 +121,7 @@ KEYED_PAGE: Final = Statement(
 )
 """The first task of each free key, in one page of tasks with keys of one capability.
 
-One more row, without a time, has the number of tasks in the page, its last key, and whether this key is taken.
+One more row, without a time, has the number of tasks in the page, its last turn, and that key if it is free.
 """
 
 _CLAIMED: Final = (
@@ -206,6 +204,6 @@ def capabilities_text(capabilities: Iterable[Capability]) -> str:
     return json.dumps([one.to_body() for one in capabilities])
 
 
-def heads_text(keys: Iterable[tuple[Capability, str]]) -> str:
+def heads_text(capability: Capability, keys: Iterable[str | None]) -> str:
     """Return the value for the parameter `capabilities` of HEADS."""
-    return json.dumps([{**one.to_body(), "concurrency_key": key} for one, key in keys])
+    return json.dumps([{**capability.to_body(), "concurrency_key": key} for key in keys])

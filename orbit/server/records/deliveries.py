@@ -173,9 +173,12 @@ FIND: Final = compile_statement(
 """Find the numbers of public ids, without a lock. `uq_deliveries_id` has both."""
 
 LOCK_NEW: Final = compile_statement(
-    select(_D.delivery_no).where(_D.delivery_id == bindparam("delivery_id")).with_for_update()
+    select(_D.delivery_id, _D.delivery_no)
+    .with_hint(deliveries, "FORCE INDEX (uq_deliveries_id)", "mysql")
+    .where(_D.delivery_id.in_(bindparam("delivery_ids", expanding=True)))
+    .with_for_update()
 )
-"""Find the number of a delivery that may just be created. This waits for the transaction that creates it."""
+"""The same for deliveries that may just be created. This waits for the transaction that creates them."""
 
 _FACTS: Final = (
     NOW,

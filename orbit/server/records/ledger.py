@@ -25,21 +25,20 @@ from sqlalchemy import bindparam, func, select, update
 from orbit.mysql.rows import Batch, InsertRows, UpdateRows
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode
-from orbit.protocol.http.tasks import OVER, DeliveryState, EventType, SubmitTask
+from orbit.protocol.http.tasks import OVER, DeliveryState, SubmitTask
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.server.decide import event, submission
 from orbit.server.decide import task as decide
 from orbit.server.records.keys import missing_columns
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks
-from orbit.server.wake import queue_key, subscription_key, task_key
+from orbit.server.wake import Wake, queue_key, subscription_key, task_key
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.trace import TraceContext
-    from orbit.server.decide.delivery import FirstLease
     from orbit.server.decide.task import Change
 
 TaskRow = dict[str, Any]
@@ -115,20 +114,16 @@ NEEDED: Final = (
     tasks.c.labels,
 )
 """The columns of a task's row that `Ledger.write` needs."""
-_DELIVERY_COLUMNS: Final = (
-    "delivery_id",
-    "subscription_id",
-    "event_id",
-    "state",
-    "attempts",
-    "attempt_budget",
-    "epoch",
-    "created_at",
-    "updated_at",
-)
-_INSERT_DELIVERIES: Final = InsertRows(deliveries, _DELIVERY_COLUMNS)
-_INSERT_LEASED: Final = InsertRows(
-    deliveries, (*_DELIVERY_COLUMNS, "consumer_id", "lease_secret_sha256", "lease_until")
+_UNLEASED: Final = {
+    "state": DeliveryState.PENDING.value,
+    "attempts": 0,
+    "epoch": 0,
+    "consumer_id": None,
+    "lease_secret_sha256": None,
+    "lease_until": None,
+}
+_INSERT_DELIVERIES: Final = InsertRows(
+    deliveries, ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", *_UNLEASED)
 )
 
 
@@ -174,26 +169,30 @@ class Ledger:
     - `now`: the time of the database, read once, without a time zone.
     - `concurrency_limit`: the maximum number of unfinished attempts in the queue.
     - `start_limit`: the maximum number of starts, and the length of their window in milliseconds.
-    - `woken`: the keys to notify after COMMIT.
+    - `offer`: gets the row of each new delivery, its event and its trace context. It may lease it by changing the row.
     - `batch`: the rows to write. They are sent together after the transaction's work has returned, with one statement
       for each table. Callers can add their own rows.
 
+    After COMMIT, the ledger notifies those who wait for its deliveries and for the ends of its tasks.
     All methods are safe to cancel. The transaction then ends without COMMIT.
     """
 
     def __init__(
         self,
         tx: Transaction,
+        wake: Wake,
         queue_id: str,
         now: datetime,
         subscribers: tuple[Subscriber, ...],
+        *,
         limits: tuple[int | None, int | None, int | None],
     ) -> None:
         self._tx = tx
         self.queue_id = queue_id
         self._subscribers = subscribers
         self._woken: set[str] = set()
-        self._lease: FirstLease | None = None
+        wake.after(tx, self._woken)
+        self.offer: Callable[[dict[str, Any], str, str | None], None] = lambda *_: None
         self._created: dict[str, TaskRow] = {}
         """The rows of new tasks. They are written before COMMIT, as they are then."""
         self.batch = Batch(tx)
@@ -202,15 +201,15 @@ class Ledger:
         self.start_limit = limits[1:]
 
     @classmethod
-    async def open(cls, tx: Transaction, queue_id: str) -> Ledger:
+    async def open(cls, tx: Transaction, wake: Wake, queue_id: str) -> Ledger:
         """Lock the queue, so that nobody creates a subscription, and read its subscriptions. Raises ApiError
         NOT_FOUND."""
-        ledger, _ = await cls.open_with(tx, queue_id)
+        ledger, _ = await cls.open_with(tx, wake, queue_id)
         return ledger
 
     @classmethod
     async def open_with(
-        cls, tx: Transaction, queue_id: str, *, before: Sequence[Asked] = (), then: Sequence[Asked] = ()
+        cls, tx: Transaction, wake: Wake, queue_id: str, *, before: Sequence[Asked] = (), then: Sequence[Asked] = ()
     ) -> tuple[Ledger, list[Answer]]:
         """Like `open`, but in one round trip with other statements. Also returns their answers.
 
@@ -228,22 +227,9 @@ class Ledger:
             # Check that no subscription is missing. Otherwise, it would silently never get the event.
             found = await tx.fetch_whole(_SUBSCRIBERS, queue)
         subscribers = tuple(Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found)
-        return cls(tx, queue_id, now, subscribers, (concurrency_limit, start_limit, start_window_ms)), answers
-
-    @property
-    def woken(self) -> frozenset[str]:
-        """The notification keys of subscriptions with new deliveries, and of tasks that are over."""
-        return frozenset(self._woken)
-
-    def take_woken(self) -> frozenset[str]:
-        """Return the notification keys since the last call, for a command that shares the ledger with others."""
-        woken, self._woken = self._woken, set()
-        return frozenset(woken)
-
-    def lease_first(self, lease: FirstLease) -> None:
-        """Lease the first delivery of this subscription to a consumer. The caller has locked the subscription, and its
-        window has a free place."""
-        self._lease = lease
+        return cls(
+            tx, wake, queue_id, now, subscribers, limits=(concurrency_limit, start_limit, start_window_ms)
+        ), answers
 
     def wake_queue(self) -> None:
         """Notify waiting workers of the queue after COMMIT."""
@@ -383,33 +369,19 @@ class Ledger:
         )
         if change.state in OVER:
             self._woken.add(task_key(task["task_id"]))
-        self._deliver(event_id, change.event_type, text, task["trace_context"])
-
-    def _deliver(self, event_id: str, event_type: EventType, text: str, trace: str | None) -> None:
         for subscriber in self._subscribers:
-            if event_type.value not in subscriber.event_types:
+            if change.event_type.value not in subscriber.event_types:
                 continue
-            delivery_id = new_id()
-            values = (
-                delivery_id,
-                subscriber.subscription_id,
-                event_id,
-                DeliveryState.PENDING.value,
-                0,
-                subscriber.attempt_budget,
-                0,
-                self.now,
-                self.now,
-            )
-            row = dict(zip(_DELIVERY_COLUMNS, values, strict=True))
-            lease = self._lease
-            if lease is not None and lease.subscription_id == subscriber.subscription_id:
-                self._lease = None
-                lease.delivery_id, lease.attempt_budget = delivery_id, subscriber.attempt_budget
-                lease.event, lease.trace = text, trace
-                leased = {"state": DeliveryState.LEASED.value, "attempts": 1, "epoch": 1, "lease_until": lease.until}
-                consumer = {"consumer_id": lease.consumer_id, "lease_secret_sha256": lease.secret_sha256}
-                self.batch.add(_INSERT_LEASED, row | leased | consumer)
-                continue
+            row = {
+                **_UNLEASED,
+                "delivery_id": new_id(),
+                "subscription_id": subscriber.subscription_id,
+                "event_id": event_id,
+                "attempt_budget": subscriber.attempt_budget,
+                "created_at": self.now,
+                "updated_at": self.now,
+            }
+            self.offer(row, text, task["trace_context"])
             self.batch.add(_INSERT_DELIVERIES, row)
-            self._woken.add(subscription_key(subscriber.subscription_id))
+            if row["state"] == DeliveryState.PENDING:
+                self._woken.add(subscription_key(subscriber.subscription_id))

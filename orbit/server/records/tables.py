@@ -151,6 +151,18 @@ tasks: Final = Table(
         Computed("LEAST(deadline_at, COALESCE(latest_start_at, deadline_at))", persisted=False),
         nullable=False,
     ),
+    # Sorts waiting tasks with a key: first those without a delay, by key, and then the others, by the second in which
+    # they are due. All other tasks come last and share one value, so their changes do not touch the index.
+    Column(
+        "key_turn",
+        String(144),
+        Computed(
+            "IF(state = 'WAITING' AND concurrency_key IS NOT NULL,"
+            " CONCAT(IF(available_at > updated_at, TO_SECONDS(available_at), 0), ' ', concurrency_key), '~')",
+            persisted=False,
+        ),
+    ),
+    Index("ix_tasks_turn", "queue_id", "handler", "handler_version", "payload_version", "key_turn"),
     # For lists of tasks by state, the longest in the state first.
     Index("ix_tasks_listed", "queue_id", "application_id", "state", "updated_at"),
     Index("ix_tasks_key", "operation_key"),

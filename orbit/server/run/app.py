@@ -26,7 +26,6 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
 from orbit.server.records.migrate import UnknownSchema, check_schema
 from orbit.server.run.sweep import Sweeper, forget
-from orbit.server.services.events.returns import release_unsent, released
 from orbit.server.web.errors import json_response, refuse
 from orbit.server.web.http.endpoint import Endpoint, answer
 from orbit.server.web.http.openapi import document
@@ -98,8 +97,6 @@ async def _lifespan(app: Starlette) -> AsyncIterator[None]:
     app.state.sweeping = sweeping
     forgetting = asyncio.create_task(forget(app.state.sweeper.retention), name="retention")
     forgetting.add_done_callback(_note_end)
-    releasing = asyncio.create_task(release_unsent(app.state.platform), name="unsent deliveries")
-    releasing.add_done_callback(_note_end)
     try:
         yield
     finally:
@@ -107,8 +104,7 @@ async def _lifespan(app: Starlette) -> AsyncIterator[None]:
         # The last commits can lease deliveries for sessions that have ended.
         commits = app.state.platform.commits
         await commits.drained()
-        await released(app.state.platform)
-        await _end(releasing)
+        await app.state.platform.handoff.close()
         _log.info("commits in groups", **asdict(commits.tally))
 
 

@@ -109,21 +109,20 @@ class Sweeper:
         count = 0
         while True:
             swept = await self._platform.pool.run_again(self._batch, budget_s=limits.transaction_s)
-            for subscription_id in set(swept):
-                self._platform.wake.notify(subscription_key(subscription_id))
-            count += len(swept)
-            if len(swept) < limits.delivery_batch:
+            count += swept
+            if swept < limits.delivery_batch:
                 return count
 
-    async def _batch(self, tx: Transaction) -> list[str]:
-        """End one batch of leases. Return the subscription of each delivery."""
+    async def _batch(self, tx: Transaction) -> int:
+        """End one batch of leases. Return their number."""
         rows = await tx.fetch(sql.LEASE_OVER, {"batch": self._platform.limits.delivery_batch})
         steps = {number: lease_over(attempts, budget) for number, _, attempts, budget in rows}
         for step in (Step.LAPSE, Step.EXPIRE):
             numbers = sorted(number for number, one in steps.items() if one is step)
             if numbers:
                 await tx.execute(sql.end_lease(step), {"delivery_nos": numbers})
-        return [subscription_id for _, subscription_id, _, _ in rows]
+        self._platform.wake.after(tx, {subscription_key(subscription_id) for _, subscription_id, _, _ in rows})
+        return len(rows)
 
 
 async def forget(retention: Retention, *, every_s: float = FORGET_EVERY_S) -> None:

@@ -17,10 +17,10 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
 from orbit.server.platform import Platform
 from orbit.server.services.workers.assignments import Claimed
-from orbit.server.services.workers.direct import Idle
-from orbit.server.services.workers.situation import look_after_claims
+from orbit.server.services.workers.situation import look
 from orbit.server.wake import Wake
 from tests.support.platform.deliveries import fresh_platform
+from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
 from toxiproxy import CutAfterCommit, CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
@@ -152,7 +152,7 @@ async def test_a_claim_under_a_lost_commit_gives_out_no_more_than_the_worker_can
         assert isinstance(claimed, Claimed)
         assert (claimed.assignments, claimed.unconfirmed) == ((), True)
         # This look waits for a COMMIT that is still in progress, so it sees what the claim has made.
-        after = await look_after_claims(shop.platform, hand.session)
+        after = await look(shop.platform, hand.session, after_claims=True)
         assert len(after.held) == 1
         settled = await hand.finish(attempt, message_id=message_id)
         assert settled.disposition is Disposition.APPLIED
@@ -167,18 +167,16 @@ async def test_a_task_that_is_assigned_as_it_is_accepted_survives_a_lost_commit(
 ) -> None:
     async with proxied(dsn) as (proxy, shop):
         hand = await shop.hire(capacity=1)
-        known = await hand.look()
-        idle = Idle(hand.session, lambda: known, lambda: None)
         armed = proxy.arm(fault())
 
-        with shop.platform.idle.join(idle, idle.kinds()), pytest.raises(CommitUnconfirmed):
-            await shop.submit(key="order-1")
+        async with idle(hand) as handed:
+            with pytest.raises(CommitUnconfirmed):
+                await shop.submit(key="order-1")
 
         assert armed.fired
-        claimed = await idle.claimed
-        assert (claimed.assignments, claimed.unconfirmed) == ((), True)
+        assert [confirmed for _, confirmed in handed] == [False]
         # This look waits for a COMMIT that is still in progress, so it sees the attempt if there is one.
-        after = await look_after_claims(shop.platform, hand.session)
+        after = await look(shop.platform, hand.session, after_claims=True)
         task_id = await shop.submit(key="order-1")
         given = await hand.again() + await hand.claim()
         assert [one.task.task_id for one in given] == [task_id]

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import pytest
 
 from orbit.protocol.events.frames import Hello
 from orbit.protocol.json.values import new_id
-from orbit.server.services.offers import WaitingConsumer, waits_for
+from orbit.server.handoff import Waiter
 from tests.support.platform.nodes import Api, Node, unswept_node
 from tests.support.wire.events_client import EventsClient, Refusal, socket
 from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, Fault, MySQLProxy
@@ -42,12 +43,11 @@ class Behind:
         """A greeted consumer of the node behind the proxy."""
         return EventsClient.open(self.node.base_url, self.token, self.subscription_id)
 
-    async def waiting(self) -> WaitingConsumer:
+    async def waiting(self) -> Waiter[Any, Any]:
         """The session that waits for an event, as soon as it has found none. Its search is committed then."""
         async with asyncio.timeout(WAIT_S):
             while True:
-                for session in self.node.platform.idle.first(waits_for(self.beside.queue_id)):
-                    assert isinstance(session, WaitingConsumer)
+                if session := self.node.platform.handoff.first(self.beside.queue_id):
                     return session
                 await asyncio.sleep(0.01)
 
@@ -160,19 +160,18 @@ async def test_an_event_that_is_leased_as_it_is_created_is_pushed_once_after_a_l
         await consumer.capacity(1)
         session = await behind.waiting()
         armed = behind.proxy.arm(fault)
-        lost = await api.cancel(task_id)
+        with patch.object(session, "take", wraps=session.take) as take:
+            lost = await api.cancel(task_id)
         assert armed.fired
         assert lost.status_code == 503
-        leased = await session.leased
-        assert leased.unconfirmed, "the fault hit another COMMIT than that of the event and its lease"
-        assert leased.delivery is not None
+        _, leased = take.call_args.args
 
         assert (await api.cancel(task_id)).status_code == 200
         delivery = await consumer.delivery()
         assert await behind.states() == [("LEASED", 1)]
 
     assert (delivery.attempt, delivery.proof.epoch) == (1, 1)
-    assert (delivery.proof == leased.delivery.proof) == isinstance(fault, DropCommitOk)
+    assert (delivery.proof == leased.proof) == isinstance(fault, DropCommitOk)
 
 
 @pytest.mark.parametrize("event_type", ["task.submitted", "task.cancelled"])

@@ -182,8 +182,8 @@ class Hand:
         await instances.announce(self.platform, self.session, body)
 
     async def ask(self) -> Claimed:
-        """Claim tasks in a transaction of its own."""
-        return await claim.claim(self.platform, self.session, await situation.look(self.platform, self.session))
+        """Read what the worker has, and claim tasks."""
+        return await self.ask_in_group(await self.look())
 
     async def look(self) -> Situation:
         """What the worker has now."""
@@ -191,7 +191,7 @@ class Hand:
 
     async def ask_in_group(self, known: Situation) -> Claimed:
         """Claim tasks as a WebSocket session does, together with everything that is asked at the same time."""
-        return await claim.claim_in_group(self.platform, self.session, lambda: known)
+        return await claim.claim(self.platform, self.session, lambda: known)
 
     async def again(self) -> list[Assignment]:
         """The assignments of all attempts that have not started, as for a worker that does not know them."""

@@ -11,17 +11,19 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Raw
 
-from orbit.mysql.errors import CommitUnconfirmed
-from orbit.protocol.events.frames import Ack, Delivery, Held, Proof, Release, Renew
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError
+from orbit.protocol.events.frames import Ack, Delivery, Held, Proof, Release, Released, Renew
 from orbit.protocol.events.leases import SetAck
 from orbit.protocol.events.verdicts import Refusals, Verdict, Verdicts
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import Secret
 from orbit.protocol.trace import TraceContext
+from orbit.runtime.logs import get_logger
 from orbit.server.decide import delivery as decide
 from orbit.server.decide.delivery import Facts, Ruling, Step
 from orbit.server.records import deliveries as sql
@@ -42,6 +44,8 @@ READ_FRAMES: Final = 4
 """A claim reads at most so many frames' worth of events before it knows which of them fit into one."""
 QUICK_SETS: Final = 8
 """An acknowledgement of more sets reads its rows, which then needs fewer statements."""
+
+_log = get_logger(__name__)
 
 
 class _Changed(Exception):
@@ -112,12 +116,10 @@ async def take_back(platform: Platform, subscription_id: str, consumer_id: str, 
         numbers = decide.missed((one for one in rows if one.epoch == missing[one.delivery_no]), consumer_id)
         if numbers:
             await tx.execute(sql.GIVE_BACK, {"delivery_nos": list(numbers), "now": rows[0].now})
+            platform.wake.after(tx, [subscription_key(subscription_id)])
         return len(numbers)
 
-    count = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
-    if count:
-        platform.wake.notify(subscription_key(subscription_id))
-    return count
+    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
 
 
 async def claim(
@@ -164,7 +166,7 @@ async def claim(
             list(leased.values()),
             numbers,
             more=len(numbers) == limit or len(numbers) < len(claimable.rows) - 1,  # one row has the window's count
-            window_left=window - in_window - len(set(numbers).intersection(untried)),
+            window_left=max(0, window - in_window - len(set(numbers).intersection(untried))),
             full=len(numbers) < len(wanted),
         )
         leasing(claimed.deliveries)
@@ -175,49 +177,40 @@ async def claim(
     except CommitUnconfirmed:
         if not claimed.numbers:
             raise
-    return await _found_out(platform, claimed)
+    given = await confirmed(platform, claimed.deliveries)
+    return replace(claimed, deliveries=given) if given else Claimed(more=True)
 
 
-async def _found_out(platform: Platform, claimed: Claimed) -> Claimed:
-    """Return a claim whose COMMIT got no answer, or an empty one if it was not committed.
+async def confirmed(platform: Platform, leased: Sequence[Delivery]) -> list[Delivery]:
+    """Return the deliveries of a transaction whose COMMIT got no answer, or none if it was not committed.
 
-    Locking its deliveries waits for this COMMIT if it is still in progress. Raises NotCommitted and CommitUnconfirmed.
+    Locking them waits for this COMMIT if it is still in progress. Raises NotCommitted and CommitUnconfirmed.
     """
-
-    async def work(tx: Transaction) -> dict[str, Facts]:
-        return dict(map(sql.facts_of, await tx.fetch(sql.LOCK, {"delivery_nos": list(claimed.numbers)})))
-
-    rows = await platform.pool.run(work, budget_s=FIND_OUT_S)
-    if not all(_leased_with(one.proof, rows.get(one.proof.delivery_id)) for one in claimed.deliveries):
-        return Claimed(more=True)
+    proofs = [one.proof for one in leased]
+    rows = await platform.pool.run(lambda tx: _lock(tx, proofs, unsent=True), budget_s=FIND_OUT_S)
+    if not all(_leased_with(one, rows.get(one.delivery_id)) for one in proofs):
+        return []
     # The consumer calculates the rest of the lease from the time of the database.
-    given = [replace(one, server_time=rows[one.proof.delivery_id].now) for one in claimed.deliveries]
-    return replace(claimed, deliveries=given)
+    return [replace(one, server_time=rows[one.proof.delivery_id].now) for one in leased]
 
 
-async def confirmed(platform: Platform, delivery: Delivery) -> Delivery | None:
-    """Return a delivery that was leased as it was created, in a transaction whose COMMIT got no answer.
-
-    None if it was not committed. Raises NotCommitted and CommitUnconfirmed.
-    """
-
-    numbers = await created(platform, delivery.proof.delivery_id, FIND_OUT_S)
-    if not numbers:
-        return None
-    found = await _found_out(platform, Claimed([delivery], numbers))
-    return found.deliveries[0] if found.deliveries else None
+async def release_unsent(platform: Platform, subscription_id: str, proofs: Sequence[Proof]) -> None:
+    """Release what may be leased and was not sent, so that a consumer gets it at once. Only logs database errors."""
+    unsent = [Released(proof=proof, started=False) for proof in proofs]
+    try:
+        await _settle(platform, subscription_id, proofs, partial(decide.release, unsent), unsent=True)
+    except DatabaseError as error:
+        _log.warning("unsent deliveries stay leased", error=type(error).__name__, errno=error.errno, kind=error.kind)
 
 
-async def created(platform: Platform, delivery_id: str, budget_s: float) -> list[int]:
-    """Wait for the transaction that creates a delivery. Return the number of the delivery, or nothing if there is none.
-
-    Raises NotCommitted and CommitUnconfirmed.
-    """
-
-    async def work(tx: Transaction) -> list[int]:
-        return [number for (number,) in await tx.fetch(sql.LOCK_NEW, {"delivery_id": delivery_id})]
-
-    return await platform.pool.run(work, budget_s=budget_s)
+async def _lock(tx: Transaction, proofs: Sequence[Proof], *, unsent: bool = False) -> dict[str, Facts]:
+    """Lock deliveries and read them. If they are `unsent`, the COMMIT that creates them can still be in progress."""
+    names = sorted({proof.delivery_id for proof in proofs})
+    numbers = dict(await tx.fetch(sql.FIND, {"delivery_ids": names}))
+    if unsent and len(numbers) < len(names):
+        numbers = dict(await tx.fetch(sql.LOCK_NEW, {"delivery_ids": names}))
+    rows = await tx.fetch(sql.LOCK, {"delivery_nos": sorted(numbers.values())}) if numbers else []
+    return dict(map(sql.facts_of, rows))
 
 
 def _leased_with(proof: Proof, facts: Facts | None) -> bool:
@@ -260,11 +253,7 @@ async def _lease(tx: Transaction, consumer_id: str, numbers: Sequence[int], limi
 
 async def acknowledge(platform: Platform, subscription_id: str, ack: Ack | SetAck) -> Verdicts:
     """Acknowledge deliveries. Return one verdict for each proof, in order."""
-
-    def judge(rows: dict[str, Facts]) -> Ruling:
-        return decide.acknowledge(ack.deliveries, rows, subscription_id=subscription_id)
-
-    return await _settle(platform, subscription_id, ack.deliveries, judge)
+    return await _settle(platform, subscription_id, ack.deliveries, partial(decide.acknowledge, ack.deliveries))
 
 
 async def acknowledge_sets(
@@ -286,11 +275,11 @@ async def acknowledge_sets(
             done = await tx.execute(sql.ACKNOWLEDGE_LEASED, {"delivery_nos": numbers, "digest": secret.digest()})
             if done.rowcount != len(numbers):
                 raise _Changed
+        platform.wake.after(tx, [window_key(subscription_id)])
 
     if len(sets) <= QUICK_SETS and sum(map(len, sets.values())) == len(ack.deliveries):
         with suppress(_Changed):
             await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
-            platform.wake.notify(window_key(subscription_id))
             return Refusals()
     verdicts = (await acknowledge(platform, subscription_id, ack)).verdicts
     return Refusals(tuple(one for one in verdicts if one.code is not None))
@@ -303,25 +292,18 @@ async def release(platform: Platform, subscription_id: str, release: Release) ->
     up, and the delivery is available again when its lease ends. The connection then only frees the consumer's place. If
     two releases contradict each other, the first one counts.
     """
-
-    def judge(rows: dict[str, Facts]) -> Ruling:
-        return decide.release(release.deliveries, rows, subscription_id=subscription_id)
-
     proofs = [one.proof for one in release.deliveries]
-    return await _settle(platform, subscription_id, proofs, judge)
+    return await _settle(platform, subscription_id, proofs, partial(decide.release, release.deliveries))
 
 
 async def renew(platform: Platform, subscription_id: str, renewal: Renew) -> Verdicts:
     """Extend leases that have not ended. Return one verdict for each proof, in order."""
-    names = sorted({proof.delivery_id for proof in renewal.deliveries})
     limits = platform.limits
 
     async def work(tx: Transaction) -> tuple[Verdict, ...]:
-        numbers = sorted(number for _, number in await tx.fetch(sql.FIND, {"delivery_ids": names}))
-        rows = await tx.fetch(sql.LOCK, {"delivery_nos": numbers}) if numbers else []
         verdicts, ends = decide.renew(
             renewal.deliveries,
-            dict(map(sql.facts_of, rows)),
+            await _lock(tx, renewal.deliveries),
             subscription_id=subscription_id,
             lease=timedelta(seconds=limits.delivery_lease_s),
             most=timedelta(seconds=limits.delivery_renewable_s),
@@ -337,24 +319,20 @@ async def _settle(
     platform: Platform,
     subscription_id: str,
     proofs: Sequence[Proof],
-    judge: Callable[[dict[str, Facts]], Ruling],
+    judge: Callable[..., Ruling],
+    *,
+    unsent: bool = False,
 ) -> Verdicts:
     """Lock the deliveries, decide about all proofs, and write the changes."""
-    names = sorted({proof.delivery_id for proof in proofs})
 
-    async def work(tx: Transaction) -> Ruling:
-        numbers = sorted(number for _, number in await tx.fetch(sql.FIND, {"delivery_ids": names}))
-        rows = await tx.fetch(sql.LOCK, {"delivery_nos": numbers}) if numbers else []
-        deliveries = dict(map(sql.facts_of, rows))
-        ruling = judge(deliveries)
+    async def work(tx: Transaction) -> Verdicts:
+        deliveries = await _lock(tx, proofs, unsent=unsent)
+        ruling = judge(deliveries, subscription_id=subscription_id)
         for step, chosen in ruling.changed.items():
             now = next(iter(deliveries.values())).now
             await tx.execute(sql.CHANGES[step], {"delivery_nos": list(chosen), "now": now})
-        return ruling
+            # There is a free place in the window, or an available delivery, for any consumer of the subscription.
+            platform.wake.after(tx, [(window_key if step is Step.ACKNOWLEDGE else subscription_key)(subscription_id)])
+        return Verdicts(verdicts=ruling.verdicts)
 
-    ruling = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
-    if ruling.changed:
-        # There is a free place in the window, or an available delivery, for any consumer of the subscription.
-        only_acks = ruling.changed.keys() == {Step.ACKNOWLEDGE}
-        platform.wake.notify((window_key if only_acks else subscription_key)(subscription_id))
-    return Verdicts(verdicts=ruling.verdicts)
+    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)

@@ -10,7 +10,7 @@ from orbit.server.decide.cancel import Wish
 from orbit.server.records import attempts as sql
 from orbit.server.records.ledger import Ledger, TaskRow, lock_task, locked_task
 from orbit.server.services import audit
-from orbit.server.services.offers import Offer
+from orbit.server.services.offers import open_ledger
 from orbit.server.services.tasks import read
 from orbit.server.services.workers import endings
 from orbit.server.services.workers.endings import Record
@@ -33,12 +33,8 @@ async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
     errors of `LanePool.run`. If the call itself is cancelled, just repeat it.
     """
 
-    async def work(tx: Transaction) -> tuple[TaskRow, frozenset[str]]:
-        offer = Offer.choose(platform, tx, caller.queue_id)
-        questions = [] if offer is None else offer.questions()
-        ledger, (locked, *answers) = await Ledger.open_with(tx, caller.queue_id, then=[lock_task(task_id), *questions])
-        if offer is not None:
-            offer.accept(ledger, answers)
+    async def work(tx: Transaction) -> TaskRow:
+        ledger, (locked,) = await open_ledger(platform, tx, caller.queue_id, [lock_task(task_id)])
         task = read.owned(caller, locked_task(locked))
         attempt = await _attempt(tx, task)
         found = decide.cancel(
@@ -48,7 +44,7 @@ async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
             attempt_id=None if attempt is None else attempt["attempt_id"],
         )
         if found is Wish.KNOWN:
-            return task, frozenset()
+            return task
         before = task["state"]
         if isinstance(found, Wish):
             task = await ledger.store_intent(task)
@@ -56,14 +52,12 @@ async def cancel(platform: Platform, caller: Caller, task_id: str) -> Task:
             task = await _end(tx, ledger, task, attempt, found)
         details = {"was": before, "state": task["state"], "version": str(task["version"])}
         await audit.note(tx, caller, "task.cancel", task_id, details)
-        if attempt is None:
-            return task, ledger.woken
-        # Notify the worker. If its attempt has ended, also notify others, because its permit and place are free.
-        return task, ledger.woken | {instance_key(attempt["instance_id"]), queue_key(caller.queue_id)}
+        if attempt is not None:
+            # Notify the worker. If its attempt has ended, also notify others, because its permit and place are free.
+            platform.wake.after(tx, [instance_key(attempt["instance_id"]), queue_key(caller.queue_id)])
+        return task
 
-    row, woken = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
-    for key in woken:
-        platform.wake.notify(key)
+    row = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
     return read.task_for(caller, row)
 
 

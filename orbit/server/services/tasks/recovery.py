@@ -31,7 +31,6 @@ from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services import audit
 from orbit.server.services.operations import Operation, once
 from orbit.server.services.tasks import read
-from orbit.server.wake import queue_key
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -62,11 +61,9 @@ async def resolve(platform: Platform, caller: Caller, operation_key: str, task_i
     """
     size = len(bytes(request.evidence)) + (0 if request.result is UNSET else len(bytes(request.result)))
     said = await offload(size, _examine, task_id, request, platform.limits)
-    woken: frozenset[str] = frozenset()
 
     async def work(tx: Transaction) -> None:
-        nonlocal woken
-        ledger = await Ledger.open(tx, caller.queue_id)
+        ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
         row = read.owned(caller, await ledger.lock_task(task_id))
         change = decide.resolve(TaskState(row["state"]), request, said.result)
         row = await ledger.write(row, change)
@@ -74,11 +71,8 @@ async def resolve(platform: Platform, caller: Caller, operation_key: str, task_i
         if request.error_code is not UNSET:
             details["error_code"] = request.error_code
         await audit.note(tx, caller, "task.resolve", task_id, details, evidence=said.evidence)
-        woken = ledger.woken
 
     await once(platform, _operation(caller, "tasks.resolve", operation_key, said.content_sha256, task_id), work)
-    for key in woken:
-        platform.wake.notify(key)
     return await read.get(platform, caller, task_id)
 
 
@@ -92,11 +86,9 @@ async def retry(
     """
     made = new_id()
     content_sha256 = _digest({"task_id": task_id})
-    woken: frozenset[str] = frozenset()
 
     async def work(tx: Transaction) -> None:
-        nonlocal woken
-        ledger = await Ledger.open(tx, caller.queue_id)
+        ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
         row = read.owned(caller, await ledger.lock_task(task_id))
         decide.retry(TaskState(row["state"]))
         row |= await missing_columns(tx, row)
@@ -112,11 +104,9 @@ async def retry(
             )
         )
         await audit.note(tx, caller, "task.retry", task_id, {"new_task_id": made, "was": row["state"]})
-        woken = ledger.woken | {queue_key(caller.queue_id)}
+        ledger.wake_queue()
 
     outcome = await once(platform, _operation(caller, "tasks.retry", operation_key, content_sha256, made), work)
-    for key in woken:
-        platform.wake.notify(key)
     return TaskAccepted(task=await read.get(platform, caller, outcome.resource_id), created=outcome.created)
 
 

@@ -15,7 +15,7 @@ from orbit.server.decide import submission
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services.access import Caller, check_queue
 from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
-from orbit.server.services.workers.direct import DirectClaim
+from orbit.server.services.workers import claim_step
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -160,14 +160,6 @@ class _Command:
     dated: asyncio.Event | None
 
 
-@dataclass(frozen=True, slots=True)
-class _Written:
-    """What became of each task of a command, and whom to notify."""
-
-    rows: Sequence[TaskRow | Seen]
-    woken: frozenset[str]
-
-
 async def _create(platform: Platform, new: Sequence[_New]) -> Sequence[TaskRow | Exception | None]:
     """Create several tasks. None stands for a task that was not created, perhaps because of another one."""
     clock = asyncio.get_running_loop().time
@@ -220,11 +212,11 @@ async def _commit(
     scope = task.request.queue_id, task.application_id
     command = _Command(platform, new, dated)
 
-    async def once(left_s: float, _: Exception | None) -> _Written:
+    async def once(left_s: float, _: Exception | None) -> Sequence[TaskRow | Seen]:
         (written,) = await platform.pool.run(lambda tx: _accept(tx, scope, [command]), budget_s=left_s)
         return written
 
-    written = await platform.commits.run(
+    return await platform.commits.run(
         _accept,
         scope,
         command,
@@ -233,25 +225,23 @@ async def _commit(
         budget_s=budget_s,
         alone=once if len(new) > 1 else None,
     )
-    for key in written.woken:
-        platform.wake.notify(key)
-    return written.rows
 
 
-async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Command]) -> list[_Written]:
+async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Command]) -> list[Sequence[TaskRow | Seen]]:
     """Write several tasks of one application and queue in one transaction."""
-    queue_id, _ = scope
+    queue_id, platform = scope[0], group[0].platform
     everything = [one for command in group for one in command.new]
     seen = await find(tx, [one.operation for one in everything])
     new = [one.operation for one, known in zip(everything, seen, strict=True) if known is None]
-    woken: frozenset[str] = frozenset()
     rows: list[TaskRow | Seen] = [known for known in seen if known is not None]
     if new:
         # If several tasks arrive at once, their workers can claim them together.
-        direct = DirectClaim.take(group[0].platform, tx, everything[0].task.request) if len(everything) == 1 else None
-        questions = [] if direct is None else direct.questions()
+        waiter = claim_step.waiter_for(platform, everything[0].task.request) if len(everything) == 1 else None
+        questions = [] if waiter is None else claim_step.questions([waiter.who], 1)
         try:
-            ledger, answers = await Ledger.open_with(tx, queue_id, before=[receipts(new)], then=questions)
+            ledger, answers = await Ledger.open_with(
+                tx, platform.wake, queue_id, before=[receipts(new)], then=questions
+            )
         except DuplicateKey:
             raise Seen from None
         for command in group:
@@ -260,8 +250,9 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
         rows = [known or await ledger.create(one.task) for one, known in zip(everything, seen, strict=True)]
         first = rows[0]
         # The caller gets the task as it was accepted, also if it is assigned at once.
-        if direct is None or isinstance(first, Seen) or not await direct.assign(ledger, answers[1:], first):
+        if waiter is not None and not isinstance(first, Seen):
+            await claim_step.hand_off(platform, tx, ledger, waiter, answers[1:], task=first)
+        else:
             ledger.wake_queue()
-        woken = ledger.woken
     found = iter(rows)
-    return [_Written(list(islice(found, len(command.new))), woken) for command in group]
+    return [list(islice(found, len(command.new))) for command in group]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
@@ -14,14 +14,14 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.trace import TraceContext
 from orbit.protocol.worker.assignment import AssignedTask, Assignment
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Lease
-from orbit.server.decide import authority, dispatch
+from orbit.server.decide import authority
 from orbit.server.decide import task as decide
 from orbit.server.records import claims as sql
 from orbit.server.records.attempts import INSERT_ATTEMPTS
 from orbit.server.records.keys import labels_of
 
 if TYPE_CHECKING:
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
     from orbit.server.services.workers.instances import Session
@@ -57,16 +57,6 @@ class Permit:
     token: int | None = None
 
 
-def lock_tasks(queue_id: str, task_ids: Sequence[str]) -> Asked:
-    """Return the statement that locks those tasks that are still available. `sorted_rows` reads the answer."""
-    return sql.LOCK_TASKS, {"task_ids": list(task_ids), "queue_id": queue_id}
-
-
-def sorted_rows(locked: Answer) -> list[TaskRow]:
-    """Return the locked tasks in the order of assignment."""
-    return sorted((dict(zip(sql.COLUMNS, one, strict=True)) for one in locked.rows), key=_place)
-
-
 async def lease(ledger: Ledger, platform: Platform, session: Session, row: TaskRow, permit: Permit) -> Assignment:
     """Create an attempt for a locked task, in the caller's transaction."""
     lease_until = authority.reserve(
@@ -95,12 +85,6 @@ async def lease(ledger: Ledger, platform: Platform, session: Session, row: TaskR
     )
     held = {"attempt_id": permit.attempt_id, "lease_until": lease_until, "concurrency_token": permit.token}
     return assignment_of(session, task | held | {"now": task["updated_at"]})
-
-
-def _place(row: TaskRow) -> tuple[int, datetime, str]:
-    return dispatch.place(
-        row["now"], priority=row["priority"], available_at=row["available_at"], task_id=row["task_id"]
-    )
 
 
 async def again(platform: Platform, session: Session, attempt_ids: Collection[str]) -> list[Assignment]:

@@ -84,7 +84,7 @@ async def _rule(platform: Platform, asked: Asked) -> CommandResult:
     while True:
         tries -= 1
         try:
-            result, woken = await platform.commits.run(
+            result = await platform.commits.run(
                 rule,
                 ruling.Scope(asked.session.queue_id, platform.limits),
                 asked,
@@ -101,6 +101,4 @@ async def _rule(platform: Platform, asked: Asked) -> CommandResult:
         else:
             break
     assert isinstance(result, CommandResult), "the verdict for a command"
-    for key in woken:
-        platform.wake.notify(key)
     return result

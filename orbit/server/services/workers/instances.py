@@ -14,17 +14,13 @@ import hashlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Final, cast
-
-from sqlalchemy import bindparam, insert, literal_column, select, update
+from typing import TYPE_CHECKING, cast
 
 from orbit.mysql.errors import DuplicateKey
-from orbit.mysql.statement import compile_statement
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
 from orbit.protocol.worker.frames import Capability, Capacity, Hello, Welcome
-from orbit.server.records.attempts import NOW
-from orbit.server.records.tables import worker_instances
+from orbit.server.records import instances as sql
 from orbit.server.services.access import Caller, check_queue, succeeds
 from orbit.server.wake import instance_key
 
@@ -33,42 +29,6 @@ if TYPE_CHECKING:
     from orbit.protocol.json.values import Secret
     from orbit.server.platform import Platform
 
-_I: Final = worker_instances.c
-
-_REGISTRATION: Final = compile_statement(
-    select(NOW, _I.secret_sha256, _I.credential_id, _I.registration_sha256, _I.revision, _I.drain)
-    .where(_I.instance_id == bindparam("instance_id"))
-    .with_for_update()
-)
-_CLOCK: Final = compile_statement(select(NOW))
-_REGISTER: Final = compile_statement(
-    insert(worker_instances).values({column.name: bindparam(column.name) for column in worker_instances.c})
-)
-_BEGIN_SESSION: Final = compile_statement(
-    update(worker_instances)
-    .where(_I.instance_id == bindparam("the_instance_id"))
-    .values(
-        revision=bindparam("revision"),
-        credential_id=bindparam("credential_id"),
-        session_until=bindparam("session_until"),
-        node=bindparam("node"),
-        sequence=literal_column("0"),
-        capacity=literal_column("0"),
-        updated_at=bindparam("now"),
-    )
-)
-_ANNOUNCE: Final = compile_statement(
-    update(worker_instances)
-    .where(_I.instance_id == bindparam("the_instance_id"))
-    .values(
-        sequence=bindparam("sequence"),
-        capacity=bindparam("capacity"),
-        drain=bindparam("drain"),
-        session_until=bindparam("session_until"),
-        updated_at=bindparam("now"),
-    )
-)
-
 
 class _Raced(Exception):
     """Another hello created the instance between the SELECT and the INSERT."""
@@ -76,13 +36,12 @@ class _Raced(Exception):
 
 @dataclass(slots=True)
 class KeyWalk:
-    """Where the session's next search for tasks with keys begins: after this key of this capability.
+    """Where the session's next search for tasks with keys begins: after these turns, by capability.
 
     `keys_wait` is true if the last search has found tasks with keys.
     """
 
-    capability: int = 0
-    key: str = ""
+    after: dict[Capability, str] = field(default_factory=dict)
     keys_wait: bool = False
 
 
@@ -116,7 +75,7 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
     await check_queue(platform.pool, caller, hello.queue_id, platform.limits)
 
     async def work(tx: Transaction) -> tuple[datetime, int, bool]:
-        row = await tx.fetch_one(_REGISTRATION, {"instance_id": hello.instance_id})
+        row = await tx.fetch_one(sql.REGISTRATION, {"instance_id": hello.instance_id})
         if row is None:
             return await _register(tx, platform, caller, hello), 1, False
         now, secret_sha256, credential_id, registration, revision, drain = row
@@ -126,7 +85,7 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
         if not same or registration != _digest(hello):
             raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the instance has already registered with other values")
         await tx.execute(
-            _BEGIN_SESSION,
+            sql.BEGIN_SESSION,
             {
                 "the_instance_id": hello.instance_id,
                 "revision": revision + 1,
@@ -136,10 +95,10 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
                 "now": now,
             },
         )
+        platform.wake.after(tx, [instance_key(hello.instance_id)])
         return now, revision + 1, bool(drain)
 
     now, revision, drain = await _first_or_next(platform, work)
-    platform.wake.notify(instance_key(hello.instance_id))
     session = Session(
         instance_id=hello.instance_id,
         revision=revision,
@@ -161,14 +120,14 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
     """
 
     async def work(tx: Transaction) -> datetime:
-        row = await tx.fetch_one(_REGISTRATION, {"instance_id": session.instance_id})
+        row = await tx.fetch_one(sql.REGISTRATION, {"instance_id": session.instance_id})
         if row is None or row[4] != session.revision:
             raise fenced()
         now: datetime = row[0]
         if row[5] and not capacity.drain:
             raise ApiError(ErrorCode.STATE_CONFLICT, "the instance is draining, and this cannot be undone")
         await tx.execute(
-            _ANNOUNCE,
+            sql.ANNOUNCE,
             {
                 "the_instance_id": session.instance_id,
                 "sequence": capacity.sequence,
@@ -210,10 +169,10 @@ async def _first_or_next(
 
 async def _register(tx: Transaction, platform: Platform, caller: Caller, hello: Hello) -> datetime:
     """Create a new instance with its first session, and return the time of the database."""
-    ((now,),) = await tx.fetch(_CLOCK)
+    ((now,),) = await tx.fetch(sql.CLOCK)
     try:
         await tx.execute(
-            _REGISTER,
+            sql.REGISTER,
             {
                 "instance_id": hello.instance_id,
                 "namespace_id": caller.namespace_id,

@@ -8,7 +8,7 @@ receipt only describes the past and gives no permission.
 In a group of several commands, attempts that another transaction has locked are skipped. Commands that need additional
 statements are skipped too. All of these run again alone (ALONE). So no command waits for the lock of another one.
 
-The same transaction can also assign new tasks to workers (`grouped_claims`).
+The same transaction can also assign new tasks to workers (`claim_step`).
 """
 
 from __future__ import annotations
@@ -38,12 +38,11 @@ from orbit.server.decide.authority import Standing
 from orbit.server.decide.dispatch import window_start
 from orbit.server.records import attempts as sql
 from orbit.server.records.ledger import Ledger
-from orbit.server.services.offers import Offer
-from orbit.server.services.workers import endings, instances
+from orbit.server.services.offers import open_ledger
+from orbit.server.services.workers import claim_step, endings, instances
 from orbit.server.services.workers.assignments import Claimed
 from orbit.server.services.workers.commands import Command, Known, receipt_of, receipts_of, record, reported
 from orbit.server.services.workers.endings import Record, Row
-from orbit.server.services.workers.grouped_claims import Changed, GroupedClaims, Wanted
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
@@ -76,29 +75,32 @@ class Asked:
     known: bool = False
 
 
-Given: TypeAlias = tuple[CommandResult | Claimed, frozenset[str]]
-"""The answer, and the keys to notify after COMMIT."""
-Verdict: TypeAlias = Given | ApiError | GoesAlone
+@dataclass(frozen=True, slots=True, eq=False)
+class ClaimRequest:
+    """One session at a node wants tasks."""
+
+    platform: Platform
+    session: Session
 
 
-async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | Wanted]) -> list[Verdict]:
+Verdict: TypeAlias = CommandResult | Claimed | ApiError | GoesAlone
+
+
+async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimRequest]) -> list[Verdict]:
     """Carry out starts and finishes of different attempts of one queue, and then claims of different workers.
 
     Return a verdict for each, in order.
     """
     asked = [one for one in group if isinstance(one, Asked)]
-    claims = GroupedClaims([one for one in group if isinstance(one, Wanted)], _expected(asked))
-    several = len(group) > 1
-    searches = claims.questions()
+    wanted = {one.session.instance_id: one for one in group if isinstance(one, ClaimRequest)}
+    sessions = [one.session for one in wanted.values()]
+    platform, several = group[0].platform, len(group) > 1
+    # Search for more tasks than all can get, because other nodes may have locked the first ones.
+    searches = claim_step.questions(sessions, (len(sessions) + 1) * scope.limits.claim_batch)
     locks = _locks(asked, several, one=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
     ends = not several and bool(asked) and asked[0].report is not None
-    offer = Offer.choose(asked[0].platform, tx, scope.queue_id) if ends else None
-    offered = [] if offer is None else offer.questions()
-    ledger, answers = await Ledger.open_with(tx, scope.queue_id, then=[*searches, *locks, *offered])
-    if offer is not None:
-        offer.accept(ledger, answers[-len(offered) :])
-        del answers[-len(offered) :]
+    ledger, answers = await open_ledger(platform, tx, scope.queue_id, [*searches, *locks], offer=ends)
     rows = _rows(answers[len(searches) :])
     for row in rows.values():
         row["now"] = ledger.at(row)
@@ -122,32 +124,17 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | Wanted]) -
         receipt = await reported(tx, one.command)
         return receipt or await _keep(tx, one.command, row, one.report, scope.limits.evidence_per_attempt)
 
-    verdicts: dict[Asked | Wanted, Verdict] = {}
+    verdicts: dict[Asked | ClaimRequest, Verdict] = {}
     for one in asked:
-        verdicts[one] = await _verdict(hearing, one, decided, ledger.batch, ledger)
-    changed = _changed(asked, verdicts)
-    for wanted, claimed in (await claims.run(tx, ledger, answers[: len(searches)], changed)).items():
-        verdicts[wanted] = (claimed, ledger.take_woken()) if isinstance(claimed, Claimed) else claimed
-    return [verdicts[one] for one in group]
-
-
-def _expected(asked: Sequence[Asked]) -> Changed:
-    """Return the attempts that are started or ended if no command is refused."""
-    ids = {one.report is None: set[str]() for one in asked}
-    for one in asked:
-        ids[one.report is None].add(one.command.attempt.attempt_id)
-    return Changed(started=ids.get(True, ()), ended=ids.get(False, ()))
-
-
-def _changed(asked: Sequence[Asked], verdicts: Mapping[Asked | Wanted, Verdict]) -> Changed:
-    """Return the attempts that are started or ended now, according to the answers to these commands."""
-    states: dict[AttemptState, set[str]] = {state: set() for state in AttemptState}
-    for one in asked:
-        verdict = verdicts[one]
-        if isinstance(verdict, tuple) and isinstance(verdict[0], CommandResult):
-            lease = verdict[0].lease
-            states[lease.state].add(lease.attempt_id)
-    return Changed(started=states[AttemptState.RUNNING], ended=states[AttemptState.ENDED])
+        verdicts[one] = await _verdict(hearing, one, decided, ledger.batch)
+    claims = claim_step.eligible(platform, sessions, answers[: len(searches)])
+    started = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.RUNNING]
+    ended = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.ENDED]
+    for claim in claims:
+        claim.situation = claim.situation.after(started=started, ended=ended)
+    for claim, claimed in zip(claims, await claim_step.assign(platform, tx, ledger, claims), strict=True):
+        verdicts[wanted[claim.session.instance_id]] = claimed
+    return [verdicts.get(one, ALONE) for one in group]
 
 
 async def renew(tx: Transaction, scope: Scope, asked: Sequence[Asked]) -> list[Verdict]:
@@ -165,7 +152,7 @@ async def renew(tx: Transaction, scope: Scope, asked: Sequence[Asked]) -> list[V
         row["lease_until"] = grant.lease_until
         return receipt_of(one.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
 
-    return [await _verdict(hearing, one, decided, batch, None) for one in asked]
+    return [await _verdict(hearing, one, decided, batch) for one in asked]
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +207,6 @@ async def _verdict(
     one: Asked,
     decide: Callable[[Asked, Row], Awaitable[Receipt | GoesAlone]],
     batch: Batch,
-    ledger: Ledger | None,
 ) -> Verdict:
     """Answer one command, with the receipt of its message if there is one. Otherwise, carry it out."""
     try:
@@ -229,7 +215,7 @@ async def _verdict(
             return ALONE
         receipt = hearing.receipts.of(one.command)
         if receipt is not None:
-            return _result(receipt, row), frozenset()
+            return _result(receipt, row)
         made = await decide(one, row)
     except ApiError as refused:
         return refused
@@ -237,7 +223,7 @@ async def _verdict(
         return ALONE
     # Store a receipt for this message id too.
     record(batch, one.command, made)
-    return _result(made, row), frozenset() if ledger is None else ledger.take_woken()
+    return _result(made, row)
 
 
 def proved(session: Session, attempt: Attempt, row: Row | None) -> Row:

@@ -22,6 +22,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from msgspec import Raw
@@ -33,9 +34,9 @@ from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.runtime.lease_clock import now
 from orbit.runtime.logs import get_logger
+from orbit.server.handoff import Waiter
 from orbit.server.services.events import deliveries
 from orbit.server.services.events.deliveries import Given
-from orbit.server.services.offers import WaitingConsumer, waits_for
 from orbit.server.wake import Watch, consumer_key, subscription_key, window_key
 from orbit.server.web.sessions.paced import NOTICED_S
 from orbit.server.web.sessions.service import turn
@@ -48,7 +49,6 @@ if TYPE_CHECKING:
     from orbit.protocol.session.machine import Requested
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
-    from orbit.server.services.offers import Leased
     from orbit.server.web.sessions.service import Push, Reply
 
 DELIVER: Final = "event.deliver"
@@ -91,8 +91,6 @@ class Consumer:
         self._watches: tuple[Watch, ...] = ()
         self._replaced = Watch()
         """Notified when the consumer has lost this connection, and has another one."""
-        self._waiting: WaitingConsumer | None = None
-        """The session as it waits, or has last waited, for deliveries."""
         # What the last claim has left: whether there are probably more deliveries, and free places in the window.
         self._more = False
         self._window_left = 0
@@ -107,6 +105,9 @@ class Consumer:
             if back:
                 _log.info("deliveries had not arrived", consumer_id=hello.consumer_id, count=back)
         self._opened = _Opened(hello.subscription_id, hello.consumer_id, found.queue_id, found.now, now())
+        self._waiter: Waiter[tuple[str, str], Delivery] = Waiter(
+            (hello.subscription_id, hello.consumer_id), self._may_get_one, lambda one: self._give_back([one.proof])
+        )
         _log.info("consumer greeted", subscription_id=hello.subscription_id, consumer_id=hello.consumer_id)
         return self._welcome()
 
@@ -123,8 +124,7 @@ class Consumer:
                 async with turn(self._pushing, begin_by):
                     # From now on, no transaction leases more deliveries than this. One may just have done so.
                     self._capacity = min(self._capacity, capacity.capacity)
-                    if self._waiting is not None and self._waiting.taken:
-                        await self._waiting.pushed.wait()
+                    await self._waiter.passed_on.wait()
                     await reply(self._welcome(capacity.sequence, capacity.capacity))
                     self._capacity, self._set_bytes = capacity.capacity, capacity.set_bytes
                 self._look()
@@ -151,8 +151,6 @@ class Consumer:
         try:
             await self._push_until_cancelled(push)
         finally:
-            if self._waiting is not None:
-                self._waiting.leased.cancel()  # a transaction that has taken the session, and is not over, notices this
             self._release_unsent()
 
     async def _push_until_cancelled(self, push: Push) -> None:
@@ -161,10 +159,9 @@ class Consumer:
         with (
             self._platform.wake.watch(subscription) as news,
             self._platform.wake.watch(subscription, window) as news_or_places,
-            self._platform.wake.watch(subscription) as bell,
             self._platform.wake.watch(replaced) as self._replaced,
         ):
-            self._watches = (news, news_or_places, bell)
+            self._watches = (news, news_or_places)
             while True:
                 await self._gather(news_or_places)
                 for watch in self._watches:
@@ -175,45 +172,30 @@ class Consumer:
                     if self._more:
                         await news_or_places.wait(self._platform.limits.node_rest_s)
                     else:
-                        await self._rest(push, news, bell)
+                        await self._rest(push, news)
 
-    async def _rest(self, push: Push, news: Watch, bell: Watch) -> None:
-        """Wait for news. Until then, a transaction that creates an event can lease its delivery to this consumer.
-
-        `bell` is notified of all news, and also when such a transaction is over.
-        """
+    async def _rest(self, push: Push, news: Watch) -> None:
+        """Wait for news. Until then, a transaction that creates an event can lease its delivery to this consumer."""
         until = now() + self._platform.limits.node_rest_s
-        while not news.notified:
-            bell.arm()
-            self._waiting = waiting = WaitingConsumer(
-                self._subscription_id, self._greeted.consumer_id, self._may_get_one, bell.notify, leasing=self._lease
-            )
-            with self._platform.idle.join(waiting, [waits_for(self._greeted.queue_id)]):
-                await bell.wait(until - now())
-            if not waiting.taken:
-                waiting.leased.cancel()
-                return
-            try:
-                await self._hand_over(await waiting.leased, push)
-            finally:
-                waiting.pushed.set()
+        while True:
+            with self._platform.handoff.join(self._waiter, {self._greeted.queue_id}):
+                if not await self._waiter.wait(news, until - now(), partial(self._hand_over, push)):
+                    return
 
     def _may_get_one(self) -> bool:
         return self._credit() > 0 and not self._silent()
 
-    async def _hand_over(self, leased: Leased, push: Push) -> None:
+    async def _hand_over(self, push: Push, delivery: Delivery, confirmed: bool) -> None:
         """Push a delivery that was leased as it was created."""
-        delivery = leased.delivery
-        if leased.unconfirmed and delivery is not None:
-            try:
-                delivery = await deliveries.confirmed(self._platform, delivery)
-            except DatabaseError as error:
-                _log.warning("lease unconfirmed", error=type(error).__name__, errno=error.errno, kind=error.kind)
-                self._release_unsent()
-                return
-        if delivery is not None:
-            self._window_left -= 1
-            await self._send([delivery], [None], push)
+        self._lease([delivery])
+        try:
+            leased = [delivery] if confirmed else await deliveries.confirmed(self._platform, [delivery])
+        except DatabaseError as error:
+            _log.warning("lease unconfirmed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            self._release_unsent()
+            return
+        self._window_left -= len(leased)
+        await self._send(leased, [None] * len(leased), push)
 
     async def _gather(self, watch: Watch) -> None:
         """If there is a backlog, let a busy consumer finish half of its deliveries before it gets more.
@@ -277,8 +259,14 @@ class Consumer:
 
     def _release_unsent(self) -> None:
         """Have the node release what was not sent. Nobody would get it before its lease ends."""
-        self._platform.unsent.add(self._subscription_id, self._unsent.values())
+        if self._unsent:
+            self._give_back(list(self._unsent.values()))
         self._unsent = {}
+
+    def _give_back(self, proofs: Sequence[Proof]) -> None:
+        self._platform.handoff.give_back(
+            partial(deliveries.release_unsent, self._platform, self._subscription_id, proofs)
+        )
 
     async def _deliver(self, one: Delivery, push: Push) -> None:
         try:

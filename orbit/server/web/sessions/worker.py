@@ -20,10 +20,11 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Finish
 from orbit.protocol.worker.frames import Capacity
 from orbit.runtime.logs import get_logger
+from orbit.server.handoff import Waiter
 from orbit.server.services.workers import assignments, attempts, claim, instances
 from orbit.server.services.workers import situation as situations
 from orbit.server.services.workers.assignments import Claimed, Next
-from orbit.server.services.workers.direct import Idle
+from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.wake import Watch, instance_key, queue_key
 from orbit.server.web.sessions.notices import Notices
 from orbit.server.web.sessions.paced import Paced
@@ -84,13 +85,12 @@ class Worker:
         self._unconfirmed = False
         """The COMMIT of a claim is not confirmed, and may still be in progress."""
         self._look_again_at = 0.0
-        self._idle: Idle | None = None
-        """The session as it waits, or has last waited, for tasks."""
         self._greeted: Session | None = None
 
     async def greet(self, hello: Hello) -> Welcome:
         """Begin the session. Raises the errors of `instances.register`."""
         self._greeted, welcome = await instances.register(self._platform, self._caller, hello)
+        self._waiter: Waiter[Session, Assignment] = Waiter(self._greeted, self._may_get_more)
         _log.info("worker greeted", instance_id=hello.instance_id, revision=welcome.revision)
         return welcome
 
@@ -107,9 +107,8 @@ class Worker:
             case _, Capacity() as capacity:
                 async with turn(self._pushing, begin_by):
                     confirmed = await instances.announce(self._platform, self._session, capacity)
-                    if self._idle is not None and self._idle.taken:
-                        # A task may have been assigned to the worker just before its capacity changed.
-                        await self._idle.pushed.wait()
+                    # A task may have been assigned to the worker just before its capacity changed.
+                    await self._waiter.passed_on.wait()
                     await reply(confirmed)
                     self._confirmed = True
                     self._carried = None
@@ -136,24 +135,16 @@ class Worker:
 
     async def push_all(self, push: Push) -> None:
         """Push cancellations, and assign tasks while the worker has capacity. Raises ApiError SESSION_FENCED."""
-        try:
-            await self._push_until_cancelled(push)
-        finally:
-            if self._idle is not None:
-                self._idle.claimed.cancel()  # a transaction that has taken the session, and is not over, notices this
-
-    async def _push_until_cancelled(self, push: Push) -> None:
         self._push = push
         queue, instance = queue_key(self._session.queue_id), instance_key(self._session.instance_id)
         limits = self._platform.limits
         poll_s = limits.node_poll_s
         with (
             self._platform.wake.watch(queue, instance) as any_news,
-            self._platform.wake.watch(queue, instance) as bell,
             self._platform.wake.watch(instance) as own_news,
             self._platform.wake.watch(instance) as self._told,
         ):
-            self._watches = (any_news, bell, own_news)
+            self._watches = (any_news, own_news)
             while True:
                 for watch in self._watches:
                     watch.arm()
@@ -166,30 +157,23 @@ class Worker:
                         # The worker has no free capacity, so new tasks in the queue do not matter.
                         await own_news.wait(poll_s)
                     case Next.LATER:
-                        await self._rest(push, any_news, bell)
+                        await self._rest(any_news)
 
-    async def _rest(self, push: Push, news: Watch, bell: Watch) -> None:
-        """Wait for news. Until then, a transaction that accepts a new task can assign it to this worker.
-
-        `bell` is notified of all news, and also when such a transaction is over.
-        """
+    async def _rest(self, news: Watch) -> None:
+        """Wait for news. Until then, a transaction that accepts a new task can assign it to this worker."""
         limits, loop = self._platform.limits, asyncio.get_running_loop()
+        kinds = {kind_of(self._session.queue_id, one) for one in self._session.capabilities}
         begun = loop.time()
-        while not news.notified:
-            bell.arm()
+
+        async def send(assignment: Assignment, confirmed: bool) -> None:
+            await self._hand_over(Claimed([assignment]) if confirmed else Claimed(unconfirmed=True))
+
+        while True:
             # Other nodes can end and cancel what the worker has. The node's lookout only notices new tasks.
             until = begun + (limits.node_rest_s if self._has_nothing else limits.node_poll_s)
-            self._idle = idle = Idle(self._session, lambda: self._carried, bell.notify)
-            with self._platform.idle.join(idle, idle.kinds() if self._may_get_more else ()):
-                await bell.wait(until - loop.time())
-            if not idle.taken:
-                return
-            try:
-                await self._hand_over(await idle.claimed)
-            finally:
-                idle.pushed.set()
-            if not self._may_get_more:
-                return
+            with self._platform.handoff.join(self._waiter, kinds):
+                if not await self._waiter.wait(news, until - loop.time(), send) or not self._may_get_more():
+                    return
 
     async def _hand_over(self, claimed: Claimed) -> None:
         """Push the tasks of a claim."""
@@ -225,7 +209,7 @@ class Worker:
         self._full = not known.closed and not self._has_room(known)
         if self._full or known.closed:
             return Next.LATER
-        claimed = await claim.claim_in_group(self._platform, self._session, lambda: self._carried or known)
+        claimed = await claim.claim(self._platform, self._session, lambda: self._carried or known)
         await self._hand_over(claimed)
         # If an attempt did not end in time for this claim, its end causes the next look.
         self._full = claimed.full
@@ -243,8 +227,7 @@ class Worker:
         self._told.arm()
         self._started.clear()
         self._ended.clear()
-        look = situations.look_after_claims if self._unconfirmed else situations.look
-        situation = await look(self._platform, self._session)
+        situation = await situations.look(self._platform, self._session, after_claims=self._unconfirmed)
         situation = situation.after(started=self._started, ended=self._ended)
         if not self._confirmed:
             return None
@@ -324,13 +307,12 @@ class Worker:
                 await push(CANCEL, one)
         self._known -= gone - untold
 
-    @property
     def _may_get_more(self) -> bool:
         """Whether new tasks can be assigned to the worker by the transactions that accept them."""
         known = self._carried
         if known is None or known.closed or known.limited or self._session.key_walk.keys_wait:
             return False
-        return self._has_room(known)
+        return known.room > 0 and self._has_room(known)
 
     @property
     def _has_nothing(self) -> bool:

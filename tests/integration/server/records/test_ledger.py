@@ -21,6 +21,7 @@ from orbit.server.records import ledger, operations, queues, subscriptions, task
 from orbit.server.records.credentials import BY_TOKEN
 from orbit.server.records.ledger import Ledger, TaskRow
 from orbit.server.records.migrate import migrate
+from orbit.server.wake import Wake, subscription_key, task_key
 from tests.support.database.lanes import closing, undone
 from tests.support.platform.rows import rows, sql
 
@@ -36,21 +37,20 @@ BUDGET_S = 10.0
 LARGE = '"' + "ä" * (125 * 1024) + '"'
 
 
-async def write(node: Node, queue_id: str, task_id: str, *changes: Change) -> tuple[list[TaskRow], frozenset[str]]:
-    """Write changes of one task, one transaction each; the rows in between, and whom the last one woke."""
+async def write(node: Node, queue_id: str, task_id: str, *changes: Change) -> list[TaskRow]:
+    """Write changes of one task, one transaction each; the rows in between."""
     written: list[TaskRow] = []
-    woken: frozenset[str] = frozenset()
     for change in changes:
 
-        async def work(tx: Transaction, change: Change = change) -> tuple[TaskRow, frozenset[str]]:
-            book = await Ledger.open(tx, queue_id)
+        async def work(tx: Transaction, change: Change = change) -> TaskRow:
+            book = await Ledger.open(tx, node.platform.wake, queue_id)
             row = await book.lock_task(task_id)
             assert row is not None
-            return await book.write(row, change), book.woken
+            return await book.write(row, change)
 
-        row, woken = await node.platform.pool.run(work, budget_s=BUDGET_S)
+        row = await node.platform.pool.run(work, budget_s=BUDGET_S)
         written.append(row)
-    return written, woken
+    return written
 
 
 LIVES = [
@@ -73,10 +73,12 @@ async def test_every_kind_of_change_is_a_version_an_event_and_a_delivery(api: Ap
     subscription_id = (await api.subscribe(event_types=[change.event_type.value])).json()["subscription_id"]
     task_id = (await api.submit()).json()["task"]["task_id"]
 
-    [row], woken = await write(node, api.queue_id, task_id, change)
+    wake = node.platform.wake
+    with wake.watch(subscription_key(subscription_id)) as consumer, wake.watch(task_key(task_id)) as producer:
+        [row] = await write(node, api.queue_id, task_id, change)
 
     # Whoever waits for the end of the task is notified too.
-    assert woken == {f"subscription:{subscription_id}"} | ({f"task:{task_id}"} if change.state in OVER else set())
+    assert (consumer.notified, producer.notified) == (True, change.state in OVER)
     [(text,)] = await rows(node, "SELECT event FROM events WHERE task_id = :id AND task_version = 2", id=task_id)
     event = Event.parse(text.encode())
     assert event.text == text
@@ -99,7 +101,7 @@ async def test_every_kind_of_change_is_a_version_an_event_and_a_delivery(api: Ap
 async def test_the_row_that_the_ledger_gives_is_the_row_in_the_database(api: Api, node: Node) -> None:
     task_id = (await api.submit(latest_start_at="2030-01-01T00:00:00Z")).json()["task"]["task_id"]
 
-    written, _ = await write(node, api.queue_id, task_id, *LIVES)
+    written = await write(node, api.queue_id, task_id, *LIVES)
 
     [stored] = await rows(node, "SELECT * FROM tasks WHERE task_id = :id", id=task_id)
     assert tuple(written[-1].values()) == stored
@@ -129,7 +131,7 @@ async def test_a_transaction_that_ends_badly_leaves_nothing(api: Api, node: Node
         pass
 
     async def work(tx: Transaction) -> None:
-        book = await Ledger.open(tx, api.queue_id)
+        book = await Ledger.open(tx, Wake(), api.queue_id)
         row = await book.lock_task(task_id)
         assert row is not None
         await book.write(row, Change(state=TaskState.CANCELLED, event_type=EventType.CANCELLED))
@@ -152,7 +154,7 @@ async def _cancel_under_a_limit(api: Api, task_id: str, dsn: DSN) -> None:
 
     async def work(tx: Transaction) -> None:
         await tx.execute(sql("SET SESSION sql_select_limit = 1"))
-        book = await Ledger.open(tx, api.queue_id)
+        book = await Ledger.open(tx, Wake(), api.queue_id)
         row = await book.lock_task(task_id)
         assert row is not None
         await book.write(row, Change(state=TaskState.CANCELLED, event_type=EventType.CANCELLED))
@@ -183,7 +185,7 @@ async def test_a_row_that_was_not_locked_is_not_written(api: Api, node: Node) ->
     change = Change(state=TaskState.CANCELLED, event_type=EventType.CANCELLED)
 
     async def work(tx: Transaction) -> None:
-        book = await Ledger.open(tx, api.queue_id)
+        book = await Ledger.open(tx, Wake(), api.queue_id)
         row = await book.lock_task(task_id)
         assert row is not None
         await book.write(row | {"version": 7}, change)
@@ -194,7 +196,7 @@ async def test_a_row_that_was_not_locked_is_not_written(api: Api, node: Node) ->
 
 async def test_there_is_no_ledger_of_a_queue_that_is_not_there(node: Node) -> None:
     async def work(tx: Transaction) -> None:
-        await Ledger.open(tx, new_id())
+        await Ledger.open(tx, Wake(), new_id())
 
     with pytest.raises(ApiError) as caught:
         await node.platform.pool.run(work, budget_s=BUDGET_S)

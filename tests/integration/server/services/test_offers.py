@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.protocol.http.tasks import EventType
 from orbit.server.records.deliveries import LOCK_SUBSCRIPTION
-from orbit.server.services.offers import WaitingConsumer, waits_for
 from orbit.server.services.tasks.cancel import cancel
 from orbit.server.wake import subscription_key
+from tests.support.platform import handoff
 from tests.support.platform.deliveries import Shop, event_text, fresh_platform, open_node, words
 
 if TYPE_CHECKING:
@@ -44,12 +44,9 @@ async def shop(platform: Platform, quiet_dsn: DSN) -> Shop:
     return await Shop.open(platform, quiet_dsn)
 
 
-@contextmanager
-def waiting(shop: Shop, subscription: str, *, willing: bool = True) -> Iterator[WaitingConsumer]:
+def waiting(shop: Shop, subscription: str, *, willing: bool = True) -> AbstractAsyncContextManager[handoff.Handed]:
     """Let a consumer's session wait for deliveries, as its WebSocket does."""
-    session = WaitingConsumer(subscription, CONSUMER, lambda: willing, lambda: None)
-    with shop.platform.idle.join(session, [waits_for(shop.caller.queue_id)]):
-        yield session
+    return handoff.waiting(shop.platform, (subscription, CONSUMER), {shop.caller.queue_id}, willing=willing)
 
 
 async def test_a_waiting_consumer_gets_a_delivery_in_the_transaction_that_creates_it(shop: Shop) -> None:
@@ -57,30 +54,29 @@ async def test_a_waiting_consumer_gets_a_delivery_in_the_transaction_that_create
     other = await shop.subscribe(event_type=EventType.CANCELLED)
     (task,) = await shop.submit()
 
-    with waiting(shop, subscription) as session, shop.platform.wake.watch(subscription_key(subscription)) as watch:
-        await cancel(shop.platform, shop.caller, task)
+    with shop.platform.wake.watch(subscription_key(subscription)) as watch:
+        async with waiting(shop, subscription) as handed:
+            await cancel(shop.platform, shop.caller, task)
 
-    leased = await session.leased
-    assert leased.delivery is not None
-    assert not leased.unconfirmed
+    [(delivery, confirmed)] = handed
+    assert confirmed
     assert not watch.notified
     ((text,),) = await shop.sql(f"SELECT event FROM events WHERE task_id = '{task}' AND event_type = 'task.cancelled'")
-    assert event_text(leased.delivery) == text
+    assert event_text(delivery) == text
     (row,) = await shop.rows(subscription)
     assert (row.state, row.attempts, row.epoch, row.in_window) == ("LEASED", 1, 1, 1)
-    assert (leased.delivery.attempt, leased.delivery.attempt_budget) == (1, 10)
-    assert (leased.delivery.lease_until - leased.delivery.server_time).total_seconds() == 30
-    assert words(await shop.ack(subscription, leased.delivery.proof)) == ["ACKED"]
+    assert (delivery.attempt, delivery.attempt_budget) == (1, 10)
+    assert (delivery.lease_until - delivery.server_time).total_seconds() == 30
+    assert words(await shop.ack(subscription, delivery.proof)) == ["ACKED"]
     assert [one.state for one in await shop.rows(other)] == ["PENDING"]
 
 
 async def test_a_lease_ends_like_any_other(shop: Shop) -> None:
     subscription = await shop.subscribe(event_type=EventType.CANCELLED)
     (task,) = await shop.submit()
-    with waiting(shop, subscription) as session:
+    async with waiting(shop, subscription) as handed:
         await cancel(shop.platform, shop.caller, task)
-    delivery = (await session.leased).delivery
-    assert delivery is not None
+    [(delivery, _)] = handed
 
     assert words(await shop.release(subscription, delivery.proof, started=False)) == ["RELEASED"]
     (again,) = await shop.claim(subscription)
@@ -107,10 +103,11 @@ async def test_a_delivery_waits_if_the_subscription_does_not_allow_it_now(
     await reason(shop, subscription)
     (task,) = await shop.submit()
 
-    with waiting(shop, subscription) as session, shop.platform.wake.watch(subscription_key(subscription)) as watch:
-        await cancel(shop.platform, shop.caller, task)
+    with shop.platform.wake.watch(subscription_key(subscription)) as watch:
+        async with waiting(shop, subscription) as handed:
+            await cancel(shop.platform, shop.caller, task)
 
-    assert not session.taken
+    assert not handed
     assert watch.notified
     assert [one.state for one in await shop.rows(subscription)][-1] == "PENDING"
 
@@ -127,22 +124,21 @@ async def test_an_event_does_not_wait_for_a_claim_of_the_subscription(shop: Shop
 
     claiming = asyncio.create_task(shop.platform.pool.run(claim, budget_s=30))
     await locked.wait()
-    with waiting(shop, subscription) as session:
+    async with waiting(shop, subscription) as handed:
         await cancel(shop.platform, shop.caller, task)
     go_on.set()
     await claiming
 
-    assert not session.taken
+    assert not handed
     assert [one.state for one in await shop.rows(subscription)] == ["PENDING"]
 
 
 async def test_a_session_without_room_is_not_taken_and_one_for_other_events_gets_nothing(shop: Shop) -> None:
     subscription = await shop.subscribe(event_type=EventType.CANCELLED)
     other = await shop.subscribe(event_type=EventType.FAILED)
-    for name, willing, taken in ((subscription, False, False), (other, True, True)):
+    for name, willing in ((subscription, False), (other, True)):
         (task,) = await shop.submit()
-        with waiting(shop, name, willing=willing) as session:
+        async with waiting(shop, name, willing=willing) as handed:
             await cancel(shop.platform, shop.caller, task)
-        assert session.taken is taken
-        assert not taken or (await session.leased).delivery is None
+        assert not handed
     assert [one.state for one in await shop.rows(subscription)] == ["PENDING", "PENDING"]

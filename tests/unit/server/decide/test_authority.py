@@ -138,25 +138,6 @@ def test_a_claim_holds_no_longer_than_the_task_may_start(deadline: int, latest: 
     assert until == NOW + lease * S
 
 
-def test_dispatch_goes_by_priority_and_age_then_due_time_then_id() -> None:
-    # (name, priority, waited in seconds), in the order they must have; rank: min(9, priority + waited // 30).
-    wanted = [
-        ("starved", 0, 1000),  # 9, and the oldest of these
-        ("urgent", 9, 500),  # 9 and not 25
-        ("aged", 3, 180),  # 9
-        ("a-eight", 8, 29.999999),  # 8
-        ("b-eight", 8, 29.999999),
-        ("seven", 6, 30),  # 7
-        ("six", 6, 29.999999),  # 6
-        ("zero", 0, 0),
-    ]
-    rows = [
-        (name, dispatch.place(NOW, priority=priority, available_at=NOW - timedelta(seconds=waited), task_id=name))
-        for name, priority, waited in reversed(wanted)
-    ]
-    assert [name for name, _ in sorted(rows, key=lambda row: row[1])] == [name for name, _, _ in wanted]
-
-
 @pytest.mark.parametrize(
     ("now", "window_ms", "start"),
     [

@@ -217,7 +217,7 @@ async def test_a_subscription_waits_for_open_ledgers_and_misses_nothing_after_th
         task_id = (await api.submit()).json()["task"]["task_id"]
 
         async def hold_a_ledger(tx: Transaction) -> None:
-            await Ledger.open(tx, api.queue_id)
+            await Ledger.open(tx, node.platform.wake, api.queue_id)
             opened.set()
             await finish.wait()
 

@@ -19,7 +19,7 @@ from orbit.protocol.worker.frames import Capability
 from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as claim_sql
 from orbit.server.services import queues
-from orbit.server.services.workers import candidates, claim, expiry, situation
+from orbit.server.services.workers import candidates, claim, situation
 from orbit.server.services.workers.assignments import Next
 from tests.support.database.lanes import undone
 from tests.support.platform.deliveries import open_node
@@ -248,7 +248,7 @@ async def test_what_was_found_is_looked_at_again_under_its_lock(shop: Workshop, 
     pool = Meddling(dsn, meddle)
     before = await situation.look(shop.platform, hand.session)
     try:
-        found = await claim.claim(replace(shop.platform, pool=pool), hand.session, before)
+        found = await claim.claim(replace(shop.platform, pool=pool), hand.session, lambda: before)
     finally:
         await pool.close()
 
@@ -396,11 +396,13 @@ async def test_the_order_of_dispatch_holds_across_keys(shop: Workshop) -> None:
 
 
 async def test_every_key_has_its_turn_behind_more_tasks_than_a_look_reads(shop: Workshop) -> None:
-    """Each of twelve keys has more tasks that are not due than a page holds, and the last one a task that is."""
+    """Each of twelve keys is taken, and has more tasks than a page holds."""
     for number in range(12):
-        key = f"key-{number:02}"
-        await shop.sql(FILL, queue=shop.queue_id, start=TOMORROW, count=candidates.PAGE + 1, key=key)
-    last = await shop.submit(concurrency_key="key-11", priority=9)
+        await shop.submit(concurrency_key=f"key-{number:02}")
+    assert len(await (await shop.hire(concurrency_keys=True)).claim()) == 12
+    for number in range(12):
+        await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=candidates.PAGE + 1, key=f"key-{number:02}")
+    last = await shop.submit(concurrency_key="key-12")
     hand = await shop.hire(concurrency_keys=True, capacity=1)
 
     looks = [await hand.ask() for _ in range(2)]
@@ -610,6 +612,27 @@ async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Plat
     assert read[10_000][0] <= 12 + 2 + 3 * candidates.PAGE
 
 
+async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platform, dsn: DSN) -> None:
+    """They have no key, or each its own. At the same time, many tasks wait for a key that is taken."""
+    read = []
+    for count in (600, 2_400):
+        shop = await Workshop.open(platform, dsn)
+        hand = await shop.hire(concurrency_keys=True)
+        await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=count, key="held")
+        await hand.take()
+        for key in ("delayed-", None):
+            fill = FILL.replace("MOD 3, :key", "MOD 3, CONCAT(:key, i)")
+            await shop.sql(fill, queue=shop.queue_id, start=TOMORROW, count=count, key=key)
+        ready = [await shop.submit(concurrency_key="y"), await shop.submit(concurrency_key="z"), await shop.submit()]
+        # The first one had a delay, which is over.
+        await shop.sql("UPDATE tasks SET updated_at = available_at - INTERVAL 1 HOUR WHERE task_id = :id", id=ready[0])
+        read.append(await rows_read(shop, hand))
+        assert await claimed(hand) == ready
+        assert (await hand.ask()).then is Next.LATER
+
+    assert read[0] == read[1] < 600
+
+
 async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=1_000, key=None)
     capabilities = claim_sql.capabilities_text([TEXT])
@@ -622,8 +645,8 @@ async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
         (claim_sql.OPEN_IN_QUEUE, {"queue_id": shop.queue_id, "since": datetime(2026, 1, 1)}),  # noqa: DTZ001 - as the database gives times
         (attempt_sql.LOCK_BOTH, {"task_id": new_id(), "attempt_id": new_id()}),
         (attempt_sql.RECEIPT_OF_REPORT, {"attempt_id": new_id(), "report_sha256": "a" * 64}),
-        (expiry.LEASES_OVER, {"batch": 10}),
-        (expiry.OVERDUE, {"batch": 10}),
+        (attempt_sql.LEASES_OVER, {"batch": 10}),
+        (attempt_sql.OVERDUE, {"batch": 10}),
     ]
     for statement, parameters in by_index:
         plan = await explained(shop, statement, parameters)

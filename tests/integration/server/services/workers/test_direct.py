@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.protocol.http.tasks import QueueLimits
 from orbit.server.services import queues
-from orbit.server.services.workers.direct import Idle
 from orbit.server.wake import queue_key
+from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
 
 if TYPE_CHECKING:
@@ -26,23 +25,14 @@ async def shop(platform: Platform, dsn: DSN) -> Workshop:
     return await Workshop.open(platform, dsn)
 
 
-@contextmanager
-def waiting(hand: Hand, known: Callable[[], object]) -> Iterator[Idle]:
-    """Let a worker's session wait for tasks, as its WebSocket does."""
-    idle = Idle(hand.session, known, lambda: None)  # type: ignore[arg-type]
-    with hand.platform.idle.join(idle, idle.kinds()):
-        yield idle
-
-
 async def test_a_waiting_worker_gets_a_new_task_in_the_transaction_that_accepts_it(shop: Workshop) -> None:
     hand = await shop.hire()
-    known = await hand.look()
 
-    with waiting(hand, lambda: known) as idle:
+    async with idle(hand) as handed:
         task_id = await shop.submit(payload='{ "n": 1.10 }')
 
-    assert idle.taken
-    [assignment] = (await idle.claimed).assignments
+    [(assignment, confirmed)] = handed
+    assert confirmed
     task, [attempt] = await shop.task(task_id), await shop.attempts(task_id)
     assert (task["state"], task["version"], task["attempt_count"]) == ("LEASED", 2, 1)
     assert task["created_at"] == task["updated_at"] == attempt["leased_at"]
@@ -57,14 +47,11 @@ async def test_a_waiting_worker_gets_a_new_task_in_the_transaction_that_accepts_
 
 async def test_the_worker_that_has_waited_longest_gets_the_task(shop: Workshop) -> None:
     first, second = await shop.hire(), await shop.hire()
-    situations = [await first.look(), await second.look()]
 
-    with waiting(first, lambda: situations[0]) as one, waiting(second, lambda: situations[1]) as other:
-        await shop.submit()
-        assert (one.taken, other.taken) == (True, False)
-        await shop.submit()
-        assert other.taken
-    assert len((await other.claimed).assignments) == 1
+    async with idle(first) as one, idle(second) as other:
+        ids = [await shop.submit(), await shop.submit()]
+
+    assert [assignment.task.task_id for assignment, _ in one + other] == ids
 
 
 async def _older(shop: Workshop, _: Hand) -> None:
@@ -111,14 +98,13 @@ async def test_a_task_waits_if_the_worker_may_not_get_it_now(
 ) -> None:
     """The session does not know the reason yet: the transaction must find it."""
     hand = await shop.hire(concurrency_keys=True)
-    known = await hand.look()
     await reason(shop, hand)
 
-    with waiting(hand, lambda: known) as idle, shop.platform.wake.watch(queue_key(shop.queue_id)) as watch:
-        task_id = await shop.submit()
+    with shop.platform.wake.watch(queue_key(shop.queue_id)) as watch:
+        async with idle(hand) as handed:
+            task_id = await shop.submit()
 
-    assert idle.taken
-    assert (await idle.claimed).assignments == ()
+    assert not handed
     assert (await shop.task(task_id))["state"] == "WAITING"
     assert await shop.attempts(task_id) == []
     assert watch.notified
@@ -126,20 +112,20 @@ async def test_a_task_waits_if_the_worker_may_not_get_it_now(
 
 async def test_a_session_that_cannot_do_the_task_is_not_taken(shop: Workshop) -> None:
     hand = await shop.hire()
-    known = await hand.look()
 
-    with waiting(hand, lambda: known) as idle:
+    async with idle(hand) as handed:
         await shop.submit(handler="other.handler")
         await shop.submit(concurrency_key="a")
 
-    assert not idle.taken
+    assert not handed
 
 
-async def test_a_full_worker_and_one_whose_situation_is_unknown_get_nothing(shop: Workshop) -> None:
-    hand = await shop.hire(capacity=1)
-    known = await hand.look()
+async def test_a_full_worker_and_an_unwilling_one_get_nothing(shop: Workshop) -> None:
+    full = await shop.hire(capacity=1)
+    await shop.submit()
+    await full.take()
 
-    for situation in (None, known._replace(held=frozenset({"an attempt"}))):
-        with waiting(hand, lambda found=situation: found) as idle:  # type: ignore[misc]
-            await shop.submit()
-        assert (await idle.claimed).assignments == ()
+    async with idle(await shop.hire(), willing=False) as first, idle(full) as second:
+        await shop.submit()
+
+    assert first == second == []

@@ -16,7 +16,6 @@ from orbit.protocol.http.tasks import QueueLimits, TaskState
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability
-from orbit.server import leftovers
 from orbit.server.services import queues
 from orbit.server.services.workers.assignments import Next
 from tests.support.platform.rows import sql
@@ -175,59 +174,6 @@ async def test_claims_of_a_group_take_the_next_tasks_if_others_have_locked_the_f
     await other
     assert {one.task.task_id for some in given for one in some.assignments} == set(tasks[3:])
     assert tally(shop).groups == 1
-
-
-async def test_a_busy_worker_searches_only_once_for_many_tasks(
-    shop: Workshop, dsn: DSN, mysql: MySQLServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """And nevertheless, it gets all of them in order, also one that comes later and is urgent."""
-    monkeypatch.setattr(leftovers, "KEPT_S", 3_600.0)
-    hand = await shop.hire(capacity=2)
-    running = await claimed(shop, hand, 2)
-    await together(hand.start(one) for one in running)
-    tasks = [await shop.submit() for _ in range(8)]
-    given: list[str] = []
-    used = []
-    for turn in range(4):
-        if turn == 3:
-            tasks.insert(6, await shop.submit(priority=9))
-        known = await hand.look()
-        before = statements(mysql.admin, dsn.user)
-        *_, next_ones = await together([*(hand.finish(one) for one in running), hand.ask_in_group(known)])
-        used.append((statements(mysql.admin, dsn.user) - before)["select"])
-        running = [one.attempt for one in next_ones.assignments]
-        given += [one.task_id for one in running]
-        await together(hand.start(one) for one in running)
-    assert given == tasks[:8]
-    assert used == [used[0], used[0] - 1, used[0] - 1, used[0]], "a search, none, none, and one after the urgent task"
-
-
-async def test_tasks_that_others_have_taken_meanwhile_are_not_missed(
-    shop: Workshop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Another node claims what an earlier search of this one has left."""
-    monkeypatch.setattr(leftovers, "KEPT_S", 3_600.0)
-    hand = await shop.hire(capacity=2)
-    running = await claimed(shop, hand, 2)
-    await together(hand.start(one) for one in running)
-    tasks = [await shop.submit() for _ in range(8)]
-
-    async def turn() -> list[str]:
-        nonlocal running
-        *_, next_ones = await together([*(hand.finish(one) for one in running), hand.ask_in_group(await hand.look())])
-        assert next_ones.then is Next.AT_ONCE
-        running = [one.attempt for one in next_ones.assignments]
-        await together(hand.start(one) for one in running)
-        return [one.task_id for one in running]
-
-    assert await turn() == tasks[:2]
-    other = await shop.through(replace(shop.platform)).hire(capacity=3)
-    assert [one.task.task_id for one in (await other.claim())] == tasks[2:5]
-    assert await turn() == [], "these were taken"
-    known = await hand.look()
-    another = await shop.hire(capacity=1)
-    mine, theirs = await together([hand.ask_in_group(known), another.ask_in_group(await another.look())])
-    assert {one.task.task_id for some in (mine, theirs) for one in some.assignments} == set(tasks[5:])
 
 
 async def test_an_end_that_is_too_late_for_a_claim_leaves_no_room(shop: Workshop) -> None:

@@ -301,9 +301,10 @@ def assert_follows(before: dict[str, Any] | None, after: dict[str, Any]) -> None
     assert after["version"] >= before["version"]
     assert after["attempt_count"] >= before["attempt_count"]
     if before["state"] in FINAL:
-        assert after | {"deadline_at": 0, "start_before": 0, "available_at": 0} == before | {
+        assert after | {"deadline_at": 0, "start_before": 0, "key_turn": 0, "available_at": 0} == before | {
             "deadline_at": 0,
             "start_before": 0,
+            "key_turn": 0,
             "available_at": 0,
         }
     if before["effect_uncertain"] and not after["effect_uncertain"]:

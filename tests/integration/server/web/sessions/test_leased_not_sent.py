@@ -13,14 +13,14 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.session.machine import Requested
 from orbit.runtime.lease_clock import now
 from orbit.server.services.access import authenticate
-from orbit.server.services.offers import waits_for
+from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.web.sessions.consumer import Consumer
 from tests.support.logs import own_logs
 from tests.support.platform.nodes import Api, Node, running_node, unswept_node
 from tests.support.platform.rows import sql, waiting_for_lock
 from tests.support.processes.waiting import until
 from tests.support.wire.events_client import DEADLINE_S, EventsClient, event_of, socket
-from tests.support.wire.worker_client import WorkerClient, registration, report
+from tests.support.wire.worker_client import TEXT, WorkerClient, registration, report
 from toxiproxy import HoldCommit, MySQLProxy
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ SLOW_S = 0.5
 
 async def until_waiting(node: Node, queue_id: str) -> None:
     """Wait until a consumer's session has found nothing, and offers itself to transactions that create events."""
-    await until(lambda: any(node.platform.idle.first(waits_for(queue_id))))
+    await until(lambda: node.platform.handoff.first(queue_id) is not None)
 
 
 async def until_given_back(api: Api, subscription_id: str) -> None:
@@ -99,7 +99,7 @@ async def test_a_new_task_is_not_assigned_to_a_worker_that_has_gone(
             AsyncExitStack() as lock,
             WorkerClient.open(node.base_url, token, registration(api.queue_id), capacity=1) as lost,
         ):
-            await until(lambda: bool(node.platform.idle._lines))
+            await until(lambda: node.platform.handoff.first(kind_of(api.queue_id, TEXT)) is not None)
             await lock.enter_async_context(locked(platform_dsn, "queues", "queue_id", api.queue_id))
             submitting = group.create_task(submitted(api))
             await waiting_for_lock(mysql, platform_dsn, "queues")
@@ -256,3 +256,21 @@ async def test_a_consumer_gets_events_while_another_transaction_waits_for_a_lock
                 assert event_of(await consumer.delivery())["task_id"] == free
                 assert node.platform.pool.tally.not_committed == 0  # it still waits
             await cancelling
+
+
+async def test_a_worker_is_not_taken_by_a_submission_that_waits_for_a_lock(
+    mysql: MySQLServer, platform_dsn: DSN, credentials: dict[str, Any]
+) -> None:
+    """A taken session confirms no capacity until the transaction is over."""
+    async with (
+        running_node(platform_dsn) as node,
+        Api(node.base_url, credentials) as api,
+        WorkerClient.open(node.base_url, credentials["token"], registration(api.queue_id), capacity=1) as worker,
+    ):
+        await until(lambda: node.platform.handoff.first(kind_of(api.queue_id, TEXT)) is not None)
+        async with locked(platform_dsn, "queues", "queue_id", api.queue_id):
+            submitting = asyncio.create_task(submitted(api))
+            await waiting_for_lock(mysql, platform_dsn, "queues")
+            await worker.capacity(2)
+            assert node.platform.pool.tally.not_committed == 0  # it still waits
+        assert (await worker.assignment()).task.task_id == await submitting

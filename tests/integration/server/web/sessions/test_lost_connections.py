@@ -58,7 +58,6 @@ async def test_what_was_not_sent_does_not_stay_leased(platform_dsn: DSN, monkeyp
 
         await asyncio.gather(submit(), *(connect(random.Random(seed)) for seed in range(CONSUMERS)))
         async with asyncio.timeout(DEADLINE_S):
-            await node.platform.unsent.join()
             while {tuple(row) for row in await rows(node, LEASED, id=subscription_id)} - sent:
                 await asyncio.sleep(0.05)
     assert len(sent) >= CONSUMERS

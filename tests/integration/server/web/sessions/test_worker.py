@@ -396,7 +396,7 @@ async def test_a_request_whose_turn_does_not_come_is_refused_before_its_sender_g
     """As behind a database that stands still: neither the pusher's look nor another request's work may hold it up."""
     gone, real = asyncio.Event(), (situation.look, attempts.resume)
 
-    async def never(*given: object) -> NoReturn:
+    async def never(*given: object, **named: object) -> NoReturn:
         gone.set()
         await asyncio.Event().wait()
         raise AssertionError

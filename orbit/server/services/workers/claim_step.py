@@ -1,0 +1,173 @@
+"""The step of a transaction that assigns tasks: lock the instances, choose and lock tasks, and create attempts.
+
+It is the same for a claim alone and for claims in a group. Two locks prevent that several claims together exceed a
+limit: that of the instance's row for its capacity, and that of the queue's claim permit for its concurrency limit. Only
+a claim that is alone waits for locks, so limits and concurrency keys need a transaction of their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from msgspec import UNSET
+
+from orbit.protocol.json.values import new_id
+from orbit.server.decide import dispatch
+from orbit.server.records import attempts as attempt_sql
+from orbit.server.records import claims as sql
+from orbit.server.records import instances as instance_sql
+from orbit.server.services.workers import candidates
+from orbit.server.services.workers.assignments import Claimed, Next, Permit, lease
+from orbit.server.services.workers.situation import situation_of
+
+if TYPE_CHECKING:
+    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.protocol.http.tasks import SubmitTask
+    from orbit.protocol.worker.assignment import Assignment
+    from orbit.protocol.worker.frames import Capability
+    from orbit.server.handoff import Waiter
+    from orbit.server.platform import Platform
+    from orbit.server.records.ledger import Ledger, TaskRow
+    from orbit.server.services.workers.candidates import Candidates
+    from orbit.server.services.workers.instances import Session
+    from orbit.server.services.workers.situation import Situation
+
+
+@dataclass(slots=True)
+class Claim:
+    """A session whose instance is locked, and its candidates. `rows` has those that were locked for it."""
+
+    session: Session
+    situation: Situation
+    found: Candidates
+    rows: list[TaskRow] = field(default_factory=list)
+
+
+def questions(sessions: Sequence[Session], count: int) -> list[Asked]:
+    """Return the statements that lock instances without waiting, and search `count` tasks for each kind of worker."""
+    if not sessions:
+        return []
+    lock = instance_sql.LOCK_FREE, {"instance_ids": sorted(one.instance_id for one in sessions)}
+    return [lock, *(candidates.question(one, count) for one in {_search(one): one for one in sessions}.values())]
+
+
+def eligible(platform: Platform, sessions: Sequence[Session], answers: Sequence[Answer]) -> list[Claim]:
+    """Read the answers to `questions`. Return the claims that can share a transaction: they need no further locks."""
+    searches = dict(zip(dict.fromkeys(map(_search, sessions)), answers[1:], strict=True))
+    claims = []
+    for session in sessions:
+        situation = situation_of(platform, session, answers[0].rows)
+        found = candidates.without_keys(searches[_search(session)])
+        if situation is not None and not situation.limited and found is not None:
+            claims.append(Claim(session, situation, found))
+    return claims
+
+
+def _search(session: Session) -> Hashable:
+    return session.capabilities, session.concurrency_keys
+
+
+async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Sequence[Claim]) -> list[Claimed]:
+    """Assign tasks for each claim, at most `Situation.room` and `Limits.claim_batch`."""
+    batches = [min(one.situation.room, platform.limits.claim_batch) for one in claims]
+    rooms = [await _within_limits(tx, ledger, batch) for batch in batches]
+    await _lock(tx, ledger.queue_id, claims, rooms)
+    results = []
+    for one, batch, room in zip(claims, batches, rooms, strict=True):
+        permitted = await _permitted(tx, ledger.queue_id, one.rows)
+        given = [await lease(ledger, platform, one.session, row, permit) for row, permit in permitted]
+        then = Next.LATER
+        if given and (len(one.found.task_ids) > batch or not one.found.whole):
+            then = Next.AT_ONCE
+        elif room and one.found.task_ids and not given:
+            then = Next.SOON
+        results.append(Claimed(given or (), then, full=batch == 0))
+    return results
+
+
+def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
+    """Return what a worker waits for in `Platform.handoff`."""
+    return queue_id, work.handler, work.handler_version, work.payload_version
+
+
+def waiter_for(platform: Platform, task: SubmitTask) -> Waiter[Session, Assignment] | None:
+    """Choose the session for `hand_off`."""
+    return platform.handoff.first(kind_of(task.queue_id, task)) if task.concurrency_key is UNSET else None
+
+
+async def hand_off(
+    platform: Platform,
+    tx: Transaction,
+    ledger: Ledger,
+    waiter: Waiter[Session, Assignment],
+    answers: Sequence[Answer],
+    *,
+    task: TaskRow,
+) -> None:
+    """Assign a task that this transaction creates, if a claim would get it and no older one. Else notify the queue."""
+    next_one = any(one.situation.room and not one.found.task_ids for one in eligible(platform, [waiter.who], answers))
+    in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
+    if next_one and in_time and waiter.available:
+        # The lease of a new task sends no statement, so the session is still available after it.
+        waiter.take(tx, await lease(ledger, platform, waiter.who, task, Permit()))
+    else:
+        ledger.wake_queue()
+
+
+async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:
+    """Lock the queue's limits, and return how many of `room` tasks they allow."""
+    start_limit, window_ms = ledger.start_limit
+    if room == 0 or (ledger.concurrency_limit is None and start_limit is None):
+        return room
+    queue = {"queue_id": ledger.queue_id}
+    if ledger.concurrency_limit is not None:
+        await tx.execute(sql.ENTER_GATE, queue)
+    since, starts = ledger.now, 0
+    if window_ms is not None:
+        since = dispatch.window_start(ledger.now, window_ms)
+        (starts,) = await tx.fetch_one(attempt_sql.STARTS, queue | {"window_start": since}) or (0,)
+    ((opened, unstarted),) = await tx.fetch(sql.OPEN_IN_QUEUE, queue | {"since": since})
+    return dispatch.room_of(
+        room,
+        concurrency_limit=ledger.concurrency_limit,
+        opened=opened,
+        start_limit=start_limit,
+        starts=starts,
+        unstarted=int(unstarted),
+    )
+
+
+async def _lock(tx: Transaction, queue_id: str, claims: Sequence[Claim], rooms: Sequence[int]) -> None:
+    """Lock tasks for all claims with one statement. Lock more only if some are gone, because others skip them."""
+    tried: set[str] = set()
+    while True:
+        owners: dict[str, Claim] = {}
+        for one, room in zip(claims, rooms, strict=True):
+            untried = [task_id for task_id in one.found.task_ids if task_id not in tried]
+            owners |= dict.fromkeys(untried[: room - len(one.rows)], one)
+            tried.update(owners)
+        if not owners:
+            return
+        locked = await tx.fetch(sql.LOCK_TASKS, {"task_ids": sorted(owners), "queue_id": queue_id})
+        rows = {row[0]: dict(zip(sql.COLUMNS, row, strict=True)) for row in locked}
+        for task_id, one in owners.items():
+            if task_id in rows:
+                one.rows.append(rows[task_id])
+
+
+async def _permitted(tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> list[tuple[TaskRow, Permit]]:
+    """Take the permits for tasks with a key, in the order of the keys. Skip a task if its permit is taken."""
+    permits: dict[str, Permit] = {}
+    for row in sorted(rows, key=lambda one: one["concurrency_key"] or ""):
+        attempt_id = new_id()
+        if row["concurrency_key"] is None:
+            permits[row["task_id"]] = Permit(attempt_id)
+            continue
+        key = {"queue_id": queue_id, "concurrency_key": row["concurrency_key"]}
+        await tx.execute(attempt_sql.TAKE_PERMIT, key | {"attempt_id": attempt_id})
+        ((holder, token),) = await tx.fetch(attempt_sql.PERMIT, key)
+        if holder == attempt_id:
+            permits[row["task_id"]] = Permit(attempt_id, token)
+    return [(row, permits[row["task_id"]]) for row in rows if row["task_id"] in permits]
