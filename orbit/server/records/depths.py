@@ -1,7 +1,7 @@
 """How much is waiting in each queue, for the monitoring and the page.
 
 Each part reads at most MOST entries of one index, so the time does not depend on the size of the tables. Where more are
-waiting, the number is MOST, and the age may be too low. The server ends a statement after two seconds.
+waiting, the number is MOST. The server ends a statement after two seconds.
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
+from orbit.server.decide.dispatch import PRIORITY_MAX
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 MOST: Final = 10_000
+KEYED: Final = 1_000
 QUEUES: Final = 1_000
 
 TASK_STATES: Final = (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING, TaskState.NEEDS_REVIEW)
@@ -71,6 +73,32 @@ TASKS: Final = Statement(
 )
 """For each queue: its id and name, whether it is paused, the age of its oldest waiting task in seconds or NULL, and the
 number of its tasks in each of TASK_STATES."""
+
+_CAPABILITY: Final = "handler, handler_version, payload_version"
+_ABLE: Final = f"(queue_id, {_CAPABILITY}) = (c.queue_id, c.handler, c.handler_version, c.payload_version)"
+OLDEST: Final = Statement(
+    f"""
+    WITH c AS (
+        SELECT DISTINCT queue_id, state, {_CAPABILITY} FROM tasks FORCE INDEX (ix_tasks_dispatch)
+        WHERE queue_id = %s AND state = 'WAITING'
+    )
+    SELECT {_LIMITED} {_age("MIN(available_at)")} FROM (
+        SELECT head.available_at
+        FROM c JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS p (number) JOIN LATERAL (
+            SELECT available_at FROM tasks FORCE INDEX (ix_tasks_dispatch)
+            WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = p.number
+            ORDER BY queue_id, state, {_CAPABILITY}, concurrency_key, priority, available_at LIMIT 1
+        ) AS head
+        UNION ALL SELECT t.available_at FROM c JOIN LATERAL (
+            SELECT task_id, key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_ABLE}
+            ORDER BY queue_id, {_CAPABILITY}, key_turn LIMIT {KEYED}
+        ) AS keyed STRAIGHT_JOIN tasks AS t ON t.task_id = keyed.task_id AND keyed.key_turn <> '~'
+    ) AS found
+    """,  # noqa: S608 - made of constants
+    ("queue_id",),
+)
+"""The age for a queue with more waiting tasks than TASKS reads. Delayed tasks come last in both parts, so they hide no
+others. It is exact unless a capability has more than KEYED tasks with a key that could start."""
 
 DELIVERIES: Final = Statement(
     f"""
@@ -135,10 +163,13 @@ class Depths(NamedTuple):
 
 async def read_depths(tx: Transaction) -> Depths:
     """Read what waits. Raises the errors of `Transaction.fetch`."""
-    queues = [
-        QueueDepth(queue_id, name, bool(paused), float(age or 0), dict(zip(TASK_STATES, numbers, strict=True)))
-        for queue_id, name, paused, age, *numbers in await tx.fetch(TASKS)
-    ]
+    queues = []
+    for queue_id, name, paused, age, *numbers in await tx.fetch(TASKS):
+        tasks, waiting_s = dict(zip(TASK_STATES, numbers, strict=True)), age or 0
+        if tasks[TaskState.WAITING] == MOST:
+            ((oldest,),) = await tx.fetch(OLDEST, {"queue_id": queue_id})
+            waiting_s = max(waiting_s, oldest or 0)
+        queues.append(QueueDepth(queue_id, name, bool(paused), float(waiting_s), tasks))
     subscriptions = [
         SubscriptionDepth(
             one,

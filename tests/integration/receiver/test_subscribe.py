@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
+from orbit.sdk import RESULT_EVENT_TYPES
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -60,6 +61,16 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
     assert line["task_id"] == task_id
+
+
+async def test_init_keeps_a_small_window_and_says_how_to_widen_it(tmp_path, node, credentials, api, receiver_dsns):
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.init)
+    made = await api.subscribe(f"receiver.old.{api.queue_id}", event_types=sorted(RESULT_EVENT_TYPES), window=64)
+
+    code, _, said = await init("--subscribe", variables=variables | {"RECEIVER_NAME": "old"})
+
+    assert (code, (await api.http.get("/v1/subscriptions")).json()["subscriptions"]) == (0, [made.json()])
+    assert f"orbit sub window {made.json()['subscription_id']} 1000" in "".join(said)
 
 
 async def test_init_alone_says_where_a_subscription_comes_from(receiver_dsns: ReceiverDSNs) -> None:

@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 
 from orbit.mysql.statement import Statement
-from orbit.server.records import browse, replay, retention, task_reads
+from orbit.server.records import browse, depths, replay, retention, task_reads
 from orbit.server.records.tables import tasks
 from tests.support.platform.deliveries import Shop, fresh_platform, open_node
 
@@ -62,3 +62,17 @@ async def test_a_page_from_the_middle_reads_only_itself(node, times):
             rows, reads = await examined(shop, statement, **given)
             assert len(rows) == (1 if statement is browse.APPLICATIONS else 10), statement.text
             assert reads < 60, statement.text
+
+
+async def test_a_late_task_is_found_behind_delayed_ones(node):
+    shop = await Shop.open(*node)
+    queue_id = shop.caller.queue_id
+    delayed = {"concurrency_key": "IF(MOD(n, 2), n, NULL)", "available_at": "UTC_TIMESTAMP(6) + INTERVAL 1 HOUR"}
+    costs = []
+    for more, hours, late in ((depths.MOST, 2, {"concurrency_key": "'z'"}), (2000, 3, {"handler": "'z'"})):
+        await add_tasks(shop, more, **delayed)
+        await add_tasks(shop, 1, available_at=f"UTC_TIMESTAMP(6) - INTERVAL {hours} HOUR", **late)
+        found = await shop.platform.pool.read(depths.read_depths, budget_s=10)
+        assert [one.waiting_s // 3600 for one in found.queues if one.queue_id == queue_id] == [hours]
+        costs.append(sum([(await examined(shop, one, queue_id=queue_id))[1] for one in (depths.TASKS, depths.OLDEST)]))
+    assert costs[1] < costs[0] + 100
