@@ -21,6 +21,7 @@ COMMANDS = [
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_on_the_page_is_one_and_takes_these_options(command: str, tmp_path: Path) -> None:
     (tmp_path / "findings.json").write_text("{}")
+    command = command.replace("TASK_ID", "0" * 32)
     program, *arguments = shlex.split(command.replace("findings.json", str(tmp_path / "findings.json")))
     assert program == "orbit"
     found: click.Command = main

@@ -16,6 +16,7 @@ import pytest
 import orbit.sdk
 import orbit.sdk.testing
 from orbit.sdk import OrbitError, errors
+from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.runner.call import Call
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.session.channel import Channel
@@ -154,8 +155,8 @@ def test_whatever_a_public_name_takes_or_gives_is_public_too() -> None:
     testing = {getattr(orbit.sdk.testing, name) for name in orbit.sdk.testing.__all__}
     met = {one for thing in public | testing for one in said(thing)}
     assert len(met) > 40
-    # The SDK alone opens channels, and makes the context that a handler is given.
-    assert met - public - testing == {Channel, Call, Changes}
+    # The SDK alone opens channels, and makes the context that a handler is given. Only the receiver takes sets.
+    assert met - public - testing == {Channel, Call, Changes, SetHandler}
 
 
 def test_every_error_of_the_sdk_is_public() -> None:
