@@ -193,7 +193,7 @@ async def test_a_subscription_is_shown_paused_and_resumed_and_its_deliveries_get
     [paused] = (await orbit("sub", "pause", subscription_id)).lines()
     [resumed] = (await orbit("sub", "resume", subscription_id)).lines()
     [changed] = (await orbit("sub", "window", subscription_id, "77")).lines()
-    assert changed["window"] == 77
+    assert changed["window"] == "77"
     first = await orbit("sub", "deliveries", subscription_id, "--limit", "2")
     [granted] = (await orbit("sub", "grant", first.lines()[0]["delivery_id"], "--attempts", "5")).lines()
 
