@@ -51,7 +51,6 @@ class Caller:
     permissions: frozenset[str]
 
 
-VALID: Final = credentials.VALID
 _SUCCESSORS_MAX: Final = 16
 
 
