@@ -4,6 +4,8 @@
 -- They have no foreign keys, and no unique keys except the primary ones. So error 1062 of the INSERT into the inbox can
 -- only mean that the event is already stored. The collation compares bytes. Documents are MEDIUMTEXT, because JSON
 -- columns change numbers and the order of members.
+--
+-- Storing events needs neither by_task nor by_time. Without them, commands that search the inbox read all of it.
 
 CREATE TABLE receiver_inbox (
   consumer_name VARCHAR(64) NOT NULL COMMENT '接收用途的固定名称，多个实例共用同一个名称',
@@ -13,7 +15,10 @@ CREATE TABLE receiver_inbox (
   event_sha256 VARCHAR(64) NOT NULL COMMENT '事件原文 UTF-8 字节的 SHA-256，十六进制',
   applied TINYINT(1) NOT NULL COMMENT '1 表示该事件推进了结果视图，0 表示到达时已是旧版本',
   accepted_at DATETIME(6) NOT NULL COMMENT '受理时间，数据库时钟的 UTC',
-  PRIMARY KEY (consumer_name, queue_id, event_id)
+  PRIMARY KEY (consumer_name, queue_id, event_id),
+  KEY by_task ((LEFT(SUBSTRING_INDEX(SUBSTRING_INDEX(SUBSTRING_INDEX(
+    CAST(event AS BINARY), _utf8mb4'"task_id":', -1), _utf8mb4'"', 2), _utf8mb4'"', -1), 32))),
+  KEY by_time (consumer_name, queue_id, accepted_at)
 ) ENGINE = InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin;
 
 CREATE TABLE receiver_task_views (

@@ -7,7 +7,7 @@ consume, demo                pass deliveries from the SDK to `inbox.settle`
 outage                       when to pause, and when to try the database again
 settings, startup, install   the checks before the first event, and the creation of the tables
 binding                      the name, database and handler that a subscription belongs to
-page                         what a person sees in a browser
+problems, page               what is wrong, and what a person sees in a browser
 service, testing             the receiver as a library, and the tests of handlers
 cli                          the commands
 

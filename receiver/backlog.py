@@ -5,11 +5,15 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec import UNSET
+
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 
 if TYPE_CHECKING:
-    from orbit.sdk import OrbitClient
+    from collections.abc import AsyncIterator
+
+    from orbit.sdk import DeliveryRecord, OrbitClient
 
 PAGE: Final = 200
 """At most this many deliveries are read for each state."""
@@ -57,6 +61,19 @@ async def read_backlog(client: OrbitClient, subscription_id: str) -> Backlog:
         behind_s=max((_age_s(one.created_at) for one in waiting), default=0.0),
         again=[one.event_id for one in waiting if one.attempts >= AGAIN],
     )
+
+
+async def delivery_pages(
+    client: OrbitClient, subscription_id: str, state: DeliveryState | None = None
+) -> AsyncIterator[list[DeliveryRecord]]:
+    """Yield all deliveries, or those in one state, oldest first. Raises OrbitError. Safe to cancel."""
+    after: str | None = None
+    while True:
+        page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE)
+        yield page.deliveries
+        if page.next is UNSET:
+            return
+        after = page.next
 
 
 def _age_s(time: str) -> float:

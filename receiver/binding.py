@@ -10,21 +10,21 @@ first writer wins.
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.inbox import state
+from receiver.inbox.access import again
 from receiver.startup import CALL_S, MIGRATE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Mapping
+    from collections.abc import Awaitable
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -81,8 +81,8 @@ async def identify(transaction: Transaction, settings: Settings) -> Database:
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.obstacle(transaction):
         return Database(location, unusable=unusable)
-    database_id = await state.read(transaction, _scope(settings), DATABASE_ID)
-    return Database(location, database_id, await state.read(transaction, _scope(settings), HANDLER) == "true")
+    database_id = await state.read(transaction, settings.scope, DATABASE_ID)
+    return Database(location, database_id, await state.read(transaction, settings.scope, HANDLER) == "true")
 
 
 async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:
@@ -154,19 +154,20 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
     """Store the id unless there is one, and `handler` unless it is None. Return the stored id."""
 
     async def work(transaction: Transaction) -> str:
-        stored = await state.setdefault(transaction, _scope(settings), DATABASE_ID, proposed_id)
+        stored = await state.setdefault(transaction, settings.scope, DATABASE_ID, proposed_id)
         if handler is not None:
-            await state.write(transaction, _scope(settings), HANDLER, "true" if handler else "false")
+            await state.write(transaction, settings.scope, HANDLER, "true" if handler else "false")
         return stored
 
-    for _ in range(_TRIES - 1):
+    while True:
         try:
-            return await lane.run(work, budget_s=CALL_S)
-        except (CommitUnconfirmed, NotCommitted) as error:
-            if error.kind not in {Kind.UNCONFIRMED, Kind.RETRY, Kind.RECONNECT}:
+            return await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+        except NotCommitted as error:
+            if error.errno != LOCK_WAIT_TIMEOUT:
                 raise
-        await asyncio.sleep(_PAUSE_S)
-    return await lane.run(work, budget_s=CALL_S)
+            # Which id counts is only known when that session has ended.
+            reason = "another start has not finished its COMMIT in receiver_state"
+            _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 
 
 async def _unless_older(call: Awaitable[Subscription]) -> Binding | None:
@@ -192,7 +193,3 @@ def _request(settings: ConsumeSettings, database_id: str, location: str) -> Bind
 
 def _binding(subscription: Subscription) -> Binding | None:
     return None if subscription.binding is UNSET else subscription.binding
-
-
-def _scope(settings: Settings) -> Mapping[str, str]:
-    return {"consumer_name": settings.consumer_name, "queue_id": settings.credentials.queue_id}

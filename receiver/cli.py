@@ -15,7 +15,8 @@ from orbit.page.access import read_access
 from orbit.runtime.extras import MissingExtra
 from orbit.runtime.extras import load as load_extra
 from orbit.runtime.garbage import collect_less_often
-from orbit.runtime.logs import configure_logging, get_logger
+from orbit.runtime.logs import get_logger
+from orbit.runtime.output import write_lines
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.completion import completion
@@ -29,18 +30,7 @@ from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
 from receiver.commands.replay import replay
 from receiver.commands.reprocess import reprocess
-from receiver.commands.run import (
-    FAILURE,
-    INTERRUPTED,
-    USAGE,
-    fail,
-    log_level_option,
-    print_lines,
-    read_settings,
-    run,
-    say,
-    warn_of_exposure,
-)
+from receiver.commands.run import FAILURE, INTERRUPTED, USAGE, fail, log_level_option, read_settings, run, say
 from receiver.commands.show import show
 from receiver.commands.status import status
 from receiver.commands.tail import tail
@@ -50,8 +40,8 @@ from receiver.demo import Demo, demo
 from receiver.inbox.groups import GroupedStore
 from receiver.install import AlreadyInstalled, init
 from receiver.service import Receiver
-from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn
-from receiver.subscribe import subscribe
+from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
+from receiver.subscribe import subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -96,7 +86,7 @@ main.add_command(reprocess)
     help="Also subscribe to the results of the queue, and print the subscription's id.",
 )
 @log_level_option
-def init_command(log_level: str, *, subscribing: bool) -> None:
+def init_command(*, subscribing: bool) -> None:
     """Create the receiver's tables.
 
     The database may already have your application's tables. The account needs the privilege CREATE.
@@ -105,7 +95,6 @@ def init_command(log_level: str, *, subscribing: bool) -> None:
     credentials with the permission events:manage. It is safe to repeat: the tables are not changed, and the same
     RECEIVER_NAME and queue always get the same subscription.
     """
-    configure_logging(log_level.upper())
     if subscribing:
         settings = read_settings(load)
         _create_tables(settings.dsn, again=True)
@@ -117,12 +106,11 @@ def init_command(log_level: str, *, subscribing: bool) -> None:
 
 @main.command("demo")
 @log_level_option
-def demo_command(log_level: str) -> None:
+def demo_command() -> None:
     """Cancel a task and show how its result reaches the tables.
 
     Use a queue that nobody else uses.
     """
-    configure_logging(log_level.upper())
     run_demo(read_settings(load))
 
 
@@ -142,7 +130,7 @@ def demo_command(log_level: str) -> None:
     help="Show the receiver's state in a browser at this address, such as 127.0.0.1:9480. Off by default.",
 )
 @log_level_option
-def consume_command(log_level: str, http: Address | None, page: Address | None) -> None:
+def consume_command(http: Address | None, page: Address | None) -> None:
     """Consume a subscription until SIGTERM or SIGINT.
 
     After the signal, it finishes its running transactions, within 10 s. A second signal stops it at once.
@@ -150,7 +138,6 @@ def consume_command(log_level: str, http: Address | None, page: Address | None) 
     With an address that other machines can reach, --page needs a token in RECEIVER_PAGE_TOKEN. It is the password in
     the browser.
     """
-    configure_logging(log_level.upper())
     settings = read_settings(load_consume)
     run_consume(settings, http=http, page=None if page is None else _page(page))
 
@@ -173,7 +160,7 @@ def run_demo(settings: Settings, kind: type[Demo] = Demo) -> None:
     lines = run(work())
     if lines is None:
         raise SystemExit(_interrupted())
-    print_lines(*lines)
+    write_lines(*lines)
 
 
 def run_consume(
@@ -236,14 +223,16 @@ def _create_tables(dsn: DSN, *, again: bool = False) -> None:
     if foreign_keys is None:
         say("the tables already exist and were not changed; after an upgrade, run: receiver migrate")
     else:
-        print_lines(f"receiver_schema_initialized=true foreign_keys={foreign_keys}")
+        write_lines(f"receiver_schema_initialized=true foreign_keys={foreign_keys}")
 
 
 def _subscribe(settings: Settings) -> None:
     subscription = run(subscribe(settings))
-    print_lines(f"subscription_id={subscription.subscription_id}")
+    write_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:
         say(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
+    if advice := window_advice(subscription):
+        say(advice)
     name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
     say(f"next, run: {name}ORBIT_SUBSCRIPTION_ID={subscription.subscription_id} receiver consume")
 

@@ -19,7 +19,6 @@ from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.binding import admit, bind, check_binding
 from receiver.deliveries import Receiver
-from receiver.handler import call_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.policy import IN_HAND, IN_HAND_BYTES, IN_HAND_HANDLED
@@ -28,7 +27,7 @@ from receiver.loss.check import LossCheck
 from receiver.loss.watch import LossWatch
 from receiver.monitor import Monitor
 from receiver.outage import Outage
-from receiver.quarantine.keeper import keeping
+from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
 from receiver.recovery import recover
 from receiver.replay import replay_missing
@@ -43,7 +42,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
-    from receiver.settings import ConsumeSettings, Settings
+    from receiver.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
@@ -83,16 +82,20 @@ async def consume(
     takes any deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the
     platform or the database, it waits.
     """
-    async with AsyncExitStack() as stack:
-        client = await stack.enter_async_context(OrbitClient(settings.url, settings.credentials))
-        lanes = LanePool(settings.dsn, TRANSACTIONS, name="receiver")
-        stack.push_async_callback(lanes.close)
-        probe = _probe(settings, lanes, stack)
-        store = store_type(lanes, **arguments(settings))
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        LanePool(settings.dsn, TRANSACTIONS, name="receiver") as lanes,
+        Lane(settings.dsn, name="receiver-probe", hosts=lanes.hosts) as probing,
+        Lane(settings.dsn, name="receiver-quarantine", hosts=lanes.hosts) as keeping,
+        AsyncExitStack() as stack,
+    ):
+        probe = probing, Store(probing, **settings.for_store)
+        store = store_type(lanes, **settings.for_store)
         # By then every handler has ended: nobody waits for what is still under way.
         stack.push_async_callback(store.close, within_s=0)
         outage = Outage()
-        keeper = await stack.enter_async_context(keeping(settings.dsn, lanes.hosts, **scope(settings)))
+        keeper = Keeper(Quarantine(keeping, **settings.scope))
+        await stack.enter_async_context(keeper.running())
         receiver = Receiver(
             store,
             draining=shutdown.drain,
@@ -111,7 +114,7 @@ async def consume(
             on_invalid=receiver.invalid,
         )
         loss = LossWatch(
-            LossCheck(client, lanes, scope(settings), settings.subscription_id),
+            LossCheck(client, lanes, settings.scope, settings.subscription_id),
             lanes,
             partial(_repair, client, lanes, settings) if settings.repairs else None,
         )
@@ -120,7 +123,7 @@ async def consume(
             loss=loss,
             consumer=consumer,
             store=store,
-            quarantine=Quarantine(lanes, **scope(settings)),
+            quarantine=Quarantine(lanes, **settings.scope),
             keeper=keeper,
             lanes=lanes,
             outage=outage,
@@ -174,23 +177,6 @@ def check_subscription(subscription: Subscription, *, queue_id: str) -> None:
         raise SubscriptionRefused(
             f"subscription {subscription.subscription_id} has {', '.join(others)}; the receiver only takes results"
         )
-
-
-def scope(settings: Settings) -> dict[str, str]:
-    """Return the part of the tables that belongs to this receiver."""
-    return {"consumer_name": settings.consumer_name, "queue_id": settings.credentials.queue_id}
-
-
-def arguments(settings: ConsumeSettings) -> dict[str, Any]:
-    """Return the arguments of every store. All of them call the handler, because each can be the one that commits."""
-    handler = None if settings.handler is None else partial(call_handler, settings.handler)
-    return {**scope(settings), "on_result": handler}
-
-
-def _probe(settings: ConsumeSettings, lanes: LanePool, stack: AsyncExitStack) -> tuple[Lane, Store]:
-    lane = Lane(settings.dsn, name="receiver-probe", hosts=lanes.hosts)
-    stack.push_async_callback(lane.close)
-    return lane, Store(lane, **arguments(settings))
 
 
 async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:

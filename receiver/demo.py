@@ -8,7 +8,6 @@ success, the demo's subscription is paused.
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -223,10 +222,10 @@ async def demo(settings: Settings, interrupted: asyncio.Event, *, kind: type[Dem
 
     Raises the exceptions of `Demo.run`, and DemoFailed if the time is over.
     """
-    async with AsyncExitStack() as stack:
-        client = await stack.enter_async_context(OrbitClient(settings.url, settings.credentials))
-        lane = Lane(settings.dsn, name="receiver-demo")
-        stack.push_async_callback(lane.close)
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-demo") as lane,
+    ):
         running = asyncio.create_task(kind(settings, client, lane, interrupted=interrupted).run(), name="demo")
         waiting = asyncio.create_task(interrupted.wait(), name="demo-interrupted")
         try:

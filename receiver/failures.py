@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.errors import DatabaseError, Kind
+from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
@@ -46,8 +46,6 @@ _HINTS: Final[dict[str, str]] = {
     ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, and the ids that you gave to the command",
 }
 
-_NO_SUCH_TABLE: Final = 1146
-
 
 def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     """Return the message with the side that failed, and the setting to check, if the error indicates one.
@@ -57,7 +55,7 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     if isinstance(error, DatabaseError):
         if str(error) == error.reason:  # it already says what to do
             return f"{error} (the database in {variable})"
-        if error.errno == _NO_SUCH_TABLE:
+        if error.errno == NO_SUCH_TABLE:
             return (
                 f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"

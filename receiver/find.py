@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from orbit.sdk import OrbitError
-from receiver.inbox.look import KEY_INDEX, TooLarge
+from receiver.inbox.event_sql import KEY_INDEX
+from receiver.inbox.look import TooLarge
 
 if TYPE_CHECKING:
     from orbit.sdk import OrbitClient

@@ -4,32 +4,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sqlalchemy import literal_column, select, text
-
-from orbit.mysql.errors import NotCommitted
+from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
 from orbit.mysql.lane import Lane
-from orbit.mysql.statement import Statement, compile_whole
+from orbit.mysql.statement import Statement
+from receiver.inbox.access import Rows, sql
 from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, metadata
 from receiver.upkeep.migrate import STEPS, define
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from orbit.mysql.transaction import Transaction
 
 CALL_S: Final = 10.0
 
-_TABLE_EXISTS: Final = 1050
-
 # information_schema only lists tables for which the account has a privilege. CREATE on the database covers all of them.
-_PRESENT: Final = compile_whole(
-    select(literal_column("TABLE_NAME"))
-    .select_from(text("information_schema.TABLES"))
-    .where(text("TABLE_SCHEMA = DATABASE()"))
-)
-_FOREIGN_KEYS: Final = Statement(
+_PRESENT: Final = sql("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")
+_FOREIGN_KEYS: Final = sql(
     "SELECT COUNT(*) FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE()"
-    " AND (TABLE_NAME IN (%s) OR REFERENCED_TABLE_NAME IN (%s))",
-    ("names", "names"),
+    " AND (TABLE_NAME IN ($names) OR REFERENCED_TABLE_NAME IN ($names))"
 )
 
 
@@ -61,30 +52,22 @@ async def init(dsn: DSN) -> int:
     NotCommitted or CommitUnconfirmed if a CREATE TABLE failed or was not confirmed. MySQL commits each of them
     separately. So after a cancellation, check the tables before you run this again.
     """
-    lane = Lane(dsn, name="receiver-init")
-    try:
+    async with Lane(dsn, name="receiver-init") as lane:
         await _check_present(lane)
         try:
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
                 await define(lane, statement, budget_s=CALL_S)
         except NotCommitted as error:
-            if error.errno == _TABLE_EXISTS:
+            if error.errno == TABLE_EXISTS:
                 # The table did not exist a moment ago, so another `init` is running.
                 await _check_present(lane)
             raise
-        return await lane.read(_count_foreign_keys, budget_s=CALL_S)
-    finally:
-        await lane.close()
+        ((count,),) = await Rows(lane, {}, CALL_S).fetch(_FOREIGN_KEYS, names=list(metadata.tables))
+        return int(count)
 
 
 async def _check_present(lane: Lane) -> None:
-    present = frozenset(row[0] for row in await lane.read(lambda tx: tx.fetch_whole(_PRESENT), budget_s=CALL_S))
+    present = frozenset(row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT))
     reason = refusal(present)
     if reason is not None:
         raise (AlreadyInstalled if present >= {table.name for table in TABLES} else InstallRefused)(reason)
-
-
-async def _count_foreign_keys(transaction: Transaction) -> int:
-    row = await transaction.fetch_one(_FOREIGN_KEYS, {"names": list(metadata.tables)})
-    assert row is not None
-    return int(row[0])

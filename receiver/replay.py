@@ -26,7 +26,6 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.binding import admit
-from receiver.handler import call_handler
 from receiver.inbox import state
 from receiver.inbox.groups import GroupedStore, NoTurn
 from receiver.inbox.outcome import Applied, EventRefused, Outcome
@@ -34,7 +33,7 @@ from receiver.inbox.policy import CALL_S
 from receiver.inbox.settle import Settling, Undecided
 from receiver.inbox.store import Store, Verdict
 from receiver.quarantine.refusal import Refused
-from receiver.quarantine.rows import Quarantine, QuarantineFull, State
+from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.upkeep.pruned import pruned_until
 
 if TYPE_CHECKING:
@@ -50,9 +49,6 @@ TRANSACTIONS: Final = 4
 FIRST_READ: Final = 64
 PATIENCE_S: Final = 30.0
 """So long one request or one event is tried again."""
-
-_NO_TABLE: Final = frozenset({1142, 1146})
-"""The account may not use the table, or it does not exist."""
 
 _log: Final = get_logger(__name__)
 
@@ -88,29 +84,26 @@ class Replayed:
     removed_until: datetime | None = None
 
 
-async def replay_missing(client: OrbitClient, settings: ConsumeSettings, *, dry_run: bool = False) -> Replayed:
+async def replay_missing(client: OrbitClient, settings: ConsumeSettings) -> Replayed:
     """Store all that was acknowledged and is not stored. The caller has checked the binding. See `Replay`."""
     async with replaying(client, settings) as replay:
-        await replay.run(Selection(), await replay.page(Selection()), dry_run=dry_run)
+        await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
         return replay.counts
 
 
 @asynccontextmanager
 async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIterator[Replay]:
     """Open connections of its own, so that a receiver's deliveries do not wait behind a replay."""
-    scope = {"consumer_name": settings.consumer_name, "queue_id": settings.credentials.queue_id}
-    handler = None if settings.handler is None else partial(call_handler, settings.handler)
-    async with AsyncExitStack() as stack:
-        lanes = LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay")
-        stack.push_async_callback(lanes.close)
-        # A slow handler can occupy all of those.
-        aside = LanePool(settings.dsn, 1, name="receiver-replay-aside")
-        stack.push_async_callback(aside.close)
+    async with (
+        LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
+        LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
+        AsyncExitStack() as stack,
+    ):
         if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
             lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
-        store = GroupedStore(lanes, **scope, on_result=handler)
+        store = GroupedStore(lanes, **settings.for_store)
         stack.push_async_callback(store.close, within_s=0)
-        yield Replay(client, settings.subscription_id, store, aside, scope)
+        yield Replay(client, settings.subscription_id, store, aside, settings.scope)
 
 
 class Replay:
@@ -129,7 +122,6 @@ class Replay:
         self._scope = scope
         self._inbox = Store(aside, **scope, on_result=None)
         self._quarantine = Quarantine(aside, **scope)
-        self._keeping = asyncio.Lock()
         self._never = asyncio.Event()
         self._read_size = FIRST_READ
         self.counts = Replayed()
@@ -164,7 +156,7 @@ class Replay:
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
-        discarded = await self._discarded()
+        discarded = await self._quarantine.discarded()
         ahead: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
@@ -188,17 +180,7 @@ class Replay:
 
         await _together([fetch(), store()])
 
-    async def _discarded(self) -> set[str | None]:
-        try:
-            return {one.event_id for one in await self._quarantine.entries() if one.state is State.DISCARDED}
-        except NotCommitted as error:
-            if error.errno not in _NO_TABLE:
-                raise
-            return set()
-
-    async def _missing(
-        self, entries: list[ReplayEntry], discarded: set[str | None], *, has_state: bool
-    ) -> list[ReplayEntry]:
+    async def _missing(self, entries: list[ReplayEntry], discarded: set[str], *, has_state: bool) -> list[ReplayEntry]:
         stored = await self._inbox.recorded([one.event_id for one in entries])
         # Only after the inbox: a prune records its time before it removes rows.
         until = await self._aside.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S) if has_state else None
@@ -271,8 +253,7 @@ class Replay:
         self.counts.refused += 1
         kept = True
         try:
-            async with self._keeping:
-                await self._quarantine.keep(refused)
+            await self._quarantine.keep(refused)
         except (QuarantineFull, NotCommitted):
             kept = False  # Orbit still has it, and the next replay finds it
         _log.error(

@@ -24,7 +24,8 @@ value.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.network.loopback import is_loopback
@@ -36,7 +37,7 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
-from receiver.handler import VARIABLE, OnResult, load_handler, unsuitable
+from receiver.handler import VARIABLE, OnResult, call_handler, load_handler, unsuitable
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -62,6 +63,11 @@ class Settings:
     url: str
     credentials: Credentials
 
+    @property
+    def scope(self) -> dict[str, str]:
+        """The part of the tables that belongs to this receiver."""
+        return {"consumer_name": self.consumer_name, "queue_id": self.credentials.queue_id}
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumeSettings(Settings):
@@ -70,6 +76,11 @@ class ConsumeSettings(Settings):
     subscription_id: str
     handler: OnResult | None = None
     auto_replay: bool | None = None
+
+    @property
+    def for_store(self) -> dict[str, Any]:
+        """The arguments of every store. All of them call the handler, because each can be the one that commits."""
+        return {**self.scope, "on_result": None if self.handler is None else partial(call_handler, self.handler)}
 
     @property
     def repairs(self) -> bool:

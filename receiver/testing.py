@@ -78,15 +78,13 @@ async def apply(
     database = DSN.parse(dsn, source="dsn")
     with suppress(AlreadyInstalled):
         await init(database)
-    lane = Lane(database, name="receiver-testing")
-    store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=partial(call_handler, handler))
     try:
-        return (await store.apply(event, budget_s=timeout_s)).outcome
+        async with Lane(database, name="receiver-testing") as lane:
+            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=partial(call_handler, handler))
+            return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
         # A CancelledError or SystemExit would end the test run instead of failing the test.
         if not isinstance(failed.error, Exception):
             raise failed from failed.error
         error = failed.error
-    finally:
-        await lane.close()
     raise error  # outside of `except`, so that it keeps its own context

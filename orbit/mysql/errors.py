@@ -173,12 +173,21 @@ TABLE: Final[Mapping[Stage, Mapping[int, Kind]]] = MappingProxyType(
 )
 """The table of known error numbers. `classify` has the rules for all others."""
 
+TABLE_EXISTS: Final = 1050
+DUPLICATE_KEY: Final = 1062
+TABLE_DENIED: Final = 1142
+COLUMN_DENIED: Final = 1143
+NO_SUCH_TABLE: Final = 1146
+LOCK_WAIT_TIMEOUT: Final = 1205
+DEADLOCK: Final = 1213
+TOOK_TOO_LONG: Final = 3024
+
 BUDGET_SPENT: Final = "the budget was spent"
 
 # The server closes the connection after these errors, although they are not connection errors.
 _CLOSES_CONNECTION: Final = frozenset({1153})
 
-DENIED: Final = frozenset({1044, 1142, 1143, 1227})
+DENIED: Final = frozenset({1044, TABLE_DENIED, COLUMN_DENIED, 1227})
 """A privilege is missing. A session keeps the privileges on its database that it had at its start. So after a GRANT,
 only a new connection works. Source: MySQL manual, "When Privilege Changes Take Effect"."""
 
@@ -198,7 +207,7 @@ def classify(stage: Stage, errno: int | None) -> Kind:
     return Kind.RECONNECT if 2000 <= errno <= 2999 else Kind.BACK_OFF
 
 
-_OWN_LIMITS: Final = frozenset({1038, 1197, 3024})
+_OWN_LIMITS: Final = frozenset({1038, 1197, TOOK_TOO_LONG})
 """The statement itself needs too much memory for sorting or for the binary log, or more time than its hint allows."""
 
 
@@ -242,7 +251,7 @@ class DuplicateKey(DatabaseError):
     """A statement with duplicate_ok=True found an existing key (1062). The transaction will also be rolled back."""
 
     def __init__(self) -> None:
-        super().__init__(1062, Kind.DATA)
+        super().__init__(DUPLICATE_KEY, Kind.DATA)
 
     def __reduce__(self) -> tuple[type[DuplicateKey], tuple[()]]:
         return type(self), ()

@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from orbit.mysql.connection.dial import Dialer
 from orbit.mysql.connection.driver import Connection, errno_of
@@ -66,7 +66,7 @@ class Tally:
 class Lane:
     """One connection for one call at a time. It connects when needed, also after the connection was dropped.
 
-    Close it when it is not needed any more. `last_outcome` is the outcome of the last `run`, also if that raised a
+    Use it with `async with`, or close it. `last_outcome` is the outcome of the last `run`, also if that raised a
     CancelledError. It is None during a `run` and after a `read`. If `run` is cancelled during a COMMIT, the
     cancellation is raised `from` a CommitUnconfirmed; see `errors.unconfirmed_behind`.
 
@@ -103,6 +103,12 @@ class Lane:
         self.tally = Tally() if tally is None else tally
         self.stage = Stage.OPENING
         self.last_outcome: Outcome | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         """Run `work` in a transaction at READ COMMITTED, commit it, and return the result of `work`.

@@ -7,7 +7,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from orbit.mysql.abandoned import Abandoned, committing
 from orbit.mysql.connection.hosts import Hosts
@@ -122,6 +122,12 @@ class LanePool:
     def separate(self, name: str) -> Lane:
         """Return a new lane that only reads, for one user with its own connection. The pool does not close it."""
         return self._make(name=f"{self._name}-{name}", only_reads=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         """Call `Lane.run` on a free lane, with the same exceptions."""

@@ -10,6 +10,7 @@ class Problem:
     """One problem. `urgent` ones stop the work, or need a person.
 
     `command` is for a terminal. `link` is a page with details. `section` is a heading in docs/operations.md.
+    `source` is the part that has the problem.
     """
 
     title: str
@@ -19,3 +20,9 @@ class Problem:
     command: str | None = None
     link: str | None = None
     link_text: str = "Show the list"
+    source: str = ""
+
+    @property
+    def todo(self) -> str:
+        """The advice with its command, for a terminal."""
+        return self.advice if self.command is None else f"{self.advice} {self.command}"

@@ -37,9 +37,7 @@ async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> As
     belongs to them. Raises NotCommitted.
     """
     events, last = Balance(), Balance()
-    after: str | None = ""
-    while after is not None:
-        page, after = await reader.views_after(scope, after)
+    async for page in reader.each_view(scope):
         for view in page:
             events.add(view.task_id, -view.applied_events)
             last.add(view.task_id + view.last_event_id, -1)
@@ -61,11 +59,10 @@ async def _again(
     reader: Reader, scope: Scope, events: Balance, last: Balance, counted: int
 ) -> AsyncIterator[list[Fault]]:
     """Look for the last event of each view that can lack it, and count the events where the number can be wrong."""
-    after: str | None = ""
-    while after is not None:
+    pages = reader.each_view(scope, again=True)
+    while True:
         several: dict[str, View] = {}
-        while after is not None and len(several) < counted:
-            page, after = await reader.views_after(scope, after, again=True)
+        while len(several) < counted and (page := await anext(pages, None)):
             doubtful = [
                 view.task_id
                 for view in page
@@ -76,7 +73,7 @@ async def _again(
             yield [_without_event(view, of_task=of_task) for view, of_task in found if not of_task]
             several |= {view.task_id: view for view, of_task in found if of_task and view.applied_events != 1}
         if not several:
-            continue
+            return
         counts = dict.fromkeys(several, 0)
         async for stored in reader.each_event(scope, again=True):
             for task_id in _applied(stored):

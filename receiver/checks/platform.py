@@ -6,10 +6,9 @@ import hashlib
 import re
 from typing import TYPE_CHECKING, Final
 
-from msgspec import UNSET
-
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, HTTPError
+from receiver.backlog import delivery_pages
 from receiver.checks.rules import Fault, Problem
 from receiver.loss.frozen import frozen
 
@@ -20,9 +19,6 @@ if TYPE_CHECKING:
     from receiver.checks.reading import Reader
     from receiver.checks.rules import Scope, View
     from receiver.loss.check import LossCheck
-
-PAGE: Final = 200
-"""The most that the platform returns at a time."""
 
 _DETAILS: Final = {
     DeliveryState.ACKED: "the event was acknowledged, but the inbox does not have it; run: receiver replay --missing",
@@ -50,10 +46,8 @@ async def compare(
             raise
         kept = None
         _log.warning("views not compared", reason="Orbit's node is too old")
-    after: str | None = None
-    while True:
-        page = await client.list_deliveries(subscription_id, after=after, limit=PAGE)
-        over = [one for one in page.deliveries if one.state in _DETAILS]
+    async for deliveries in delivery_pages(client, subscription_id):
+        over = [one for one in deliveries if one.state in _DETAILS]
         recorded = await reader.recorded(scope, [one.event_id for one in over])
         unwanted = await check.unwanted([one.event_id for one in over if one.event_id not in recorded])
         faults = {
@@ -67,9 +61,6 @@ async def compare(
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
         yield list(faults.values())
-        if page.next is UNSET:
-            break
-        after = page.next
     if kept is not None:
         async for found in _views(client, subscription_id, reader, scope):
             yield found
@@ -78,9 +69,7 @@ async def compare(
 async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope) -> AsyncIterator[list[Fault]]:
     # An earlier subscription may have filled the same tables.
     others = {one.subscription_id for one in (await client.list_subscriptions()).subscriptions} - {subscription_id}
-    after: str | None = ""
-    while after is not None:
-        views, after = await reader.views_after(scope, after, again=True)
+    async for views in reader.each_view(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
         faults = []
         for source in (subscription_id, *others):

@@ -6,23 +6,22 @@ only the digests of the results leave the database.
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
-from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.checks.rules import Refused, Scope, Stored, View, read_stored
+from receiver.inbox import event_sql, view_sql
+from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.look import SIZES
+from receiver.inbox.statements import SELECT_MANY, SELECT_SCOPES
 from receiver.quarantine import rows as quarantine
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection
-    from types import TracebackType
     from typing import Self
 
     from orbit.mysql.dsn import DSN
-    from orbit.mysql.statement import Parameter
 
 PAGE: Final = 500
 LARGE: Final = 16 * 1024
@@ -31,52 +30,6 @@ LARGE: Final = 16 * 1024
 _TIMES: Final = LaneTimes(statement_s=60.0)
 """A page with many large events that are not in the memory of the server takes a while."""
 _TRIES: Final = 5
-_PAUSE_S: Final = 1.0
-_NO_SUCH_TABLE: Final = 1146
-
-_KEY: Final = ("consumer_name", "queue_id")
-_WHERE: Final = " WHERE consumer_name = %s AND queue_id = %s"
-_VIEW: Final = "task_id, task_version, last_event_id, state, SHA2(result, 256), applied_events"
-
-_SCOPES: Final = Statement(
-    "SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id"
-    " UNION SELECT consumer_name, queue_id FROM receiver_task_views GROUP BY consumer_name, queue_id"
-)
-_EVENTS: Final = Statement(
-    f"SELECT event_id, IF(LENGTH(event) > {LARGE}, NULL, event), event_sha256, applied FROM receiver_inbox{_WHERE}"  # noqa: S608 - constants
-    f" AND event_id > %s ORDER BY event_id LIMIT {PAGE}",
-    (*_KEY, "after"),
-)
-_EVENT: Final = Statement(f"SELECT event FROM receiver_inbox{_WHERE} AND event_id = %s", (*_KEY, "event_id"))  # noqa: S608
-_RECORDED: Final = Statement(
-    f"SELECT event_id FROM receiver_inbox{_WHERE} AND event_id IN (%s)",  # noqa: S608
-    (*_KEY, "event_ids"),
-)
-_ABOUT: Final = Statement(
-    "SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at')"  # noqa: S608
-    f" FROM receiver_inbox{_WHERE} AND event_id IN (%s) AND JSON_VALID(event)",
-    (*_KEY, "event_ids"),
-)
-_VIEWS: Final = Statement(
-    f"SELECT {_VIEW} FROM receiver_task_views{_WHERE} AND task_id IN (%s)",  # noqa: S608
-    (*_KEY, "task_ids"),
-)
-_VIEWS_AFTER: Final = Statement(
-    f"SELECT {_VIEW} FROM receiver_task_views{_WHERE} AND task_id > %s ORDER BY task_id LIMIT {PAGE}",  # noqa: S608
-    (*_KEY, "after"),
-)
-# The text of an event has the id of its task exactly in this form, because it is canonical.
-_VIEWS_AND_EVENTS: Final = Statement(
-    f"SELECT page.*, INSTR(inbox.event, CONCAT('\"task_id\":\"', page.task_id, '\"')) > 0 FROM"  # noqa: S608
-    f" (SELECT consumer_name, queue_id, {_VIEW} FROM receiver_task_views{_WHERE} AND task_id IN (%s)) AS page"
-    " LEFT JOIN receiver_inbox AS inbox ON inbox.consumer_name = page.consumer_name"
-    " AND inbox.queue_id = page.queue_id AND inbox.event_id = page.last_event_id",
-    (*_KEY, "task_ids"),
-)
-_SIZE: Final = Statement(
-    "SELECT CAST(COALESCE(SUM(TABLE_ROWS), 0) AS UNSIGNED) FROM information_schema.TABLES"
-    " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ('receiver_inbox', 'receiver_task_views')"
-)
 
 
 class Reader:
@@ -96,79 +49,71 @@ class Reader:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._lane.close()
 
     async def size(self) -> int:
         """Return the approximate number of rows in both tables."""
-        ((rows,),) = await self._fetch(_SIZE)
-        return int(rows)
+        return sum(rows or 0 for _, rows, _ in await self._rows().fetch(SIZES))
 
     async def scopes(self) -> list[Scope]:
         """Return the consumer names and queues that have rows, also if these are only refused events."""
-        rows = [*await self._fetch(_SCOPES), *await self._fetch_refused(quarantine.SCOPES)]
+        fetch = self._rows().fetch
+        rows = [*await fetch(SELECT_SCOPES), *await fetch(view_sql.SCOPES)]
+        rows += await if_migrated(fetch(quarantine.SCOPES), or_denied=False) or ()
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
     async def refused(self, scope: Scope) -> list[Refused]:
         """Return the events of the quarantine that wait for a person."""
-        return [Refused(*row) for row in await self._fetch_refused(quarantine.OPEN_IDS, **scope._asdict())]
+        rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
+        return [Refused(*row) for row in rows or ()]
 
     async def each_event(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[Stored]]:
         """Read the inbox. Events that are stored meanwhile may be missing. With `again`, the rows do not count."""
-        after: str | None = ""
-        while after is not None:
-            rows = await self._fetch(_EVENTS, **scope._asdict(), after=after)
+        inbox = self._rows(scope)
+        if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
+            pages = inbox.pages(event_sql.TASK_PAGE, PAGE, large=LARGE, task_id=self._task_id)
+        else:
+            pages = inbox.pages(event_sql.SMALL_PAGE, PAGE, large=LARGE)
+        async for rows in pages:
             yield self._wanted([read_stored(scope, *row) for row in rows if row[1] is not None])
-            for event_id, _, sha256, applied in (row for row in rows if row[1] is None):
-                for (text,) in await self._fetch(_EVENT, **scope._asdict(), event_id=event_id):
-                    yield self._wanted([read_stored(scope, event_id, text, sha256, applied)])
-            after = rows[-1][0] if len(rows) == PAGE else None
+            for event_id in (row[0] for row in rows if row[1] is None):
+                for row in await inbox.fetch(event_sql.READ, event_ids=[event_id]):
+                    yield self._wanted([read_stored(scope, *row[:-1])])
             if not again:
                 self.events += len(rows)
                 self.progress(len(rows))
 
     async def views_of(self, scope: Scope, task_ids: Collection[str]) -> dict[str, View]:
         """Return the views of these tasks."""
-        if not task_ids:
-            return {}
-        rows = await self._fetch(_VIEWS, **scope._asdict(), task_ids=list(task_ids))
-        return {row[0]: View(*row) for row in rows}
+        return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
-    async def views_after(self, scope: Scope, task_id: str, *, again: bool = False) -> tuple[list[View], str | None]:
-        """Return a page of views, and the task after which the next page begins, or None.
-
-        With `again`, the rows do not count.
-        """
-        views = [View(*row) for row in await self._fetch(_VIEWS_AFTER, **scope._asdict(), after=task_id)]
-        if not again:
-            self.views += len(views)
-            self.progress(len(views))
-        after = views[-1].task_id if len(views) == PAGE else None
-        return [view for view in views if self._task_id in {None, view.task_id}], after
+    async def each_view(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
+        """Read the views. With `again`, the rows do not count."""
+        if self._task_id is not None:
+            yield list((await self.views_of(scope, [self._task_id])).values())
+            return
+        async for rows in self._rows(scope).pages(view_sql.PAGE, PAGE):
+            if not again:
+                self.views += len(rows)
+                self.progress(len(rows))
+            yield [View(*row) for row in rows]
 
     async def views_with_event(self, scope: Scope, task_ids: Collection[str]) -> list[tuple[View, bool | None]]:
         """Return these views, each with whether its last event is one of this task. None: the inbox does not have it.
 
         Both tables are seen in one state.
         """
-        if not task_ids:
-            return []
-        rows = await self._fetch(_VIEWS_AND_EVENTS, **scope._asdict(), task_ids=list(task_ids))
-        return [(View(*row[2:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]
+        rows = await self._rows(scope).fetch(view_sql.WITH_EVENTS, task_ids=list(task_ids))
+        return [(View(*row[:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]
 
     async def recorded(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
         """Return those of these events that are in the inbox."""
-        if not event_ids:
-            return set()
-        return {row[0] for row in await self._fetch(_RECORDED, **scope._asdict(), event_ids=list(event_ids))}
+        return {row[0] for row in await self._rows(scope).fetch(SELECT_MANY, event_ids=list(event_ids))}
 
     async def about(self, scope: Scope, event_ids: Collection[str]) -> dict[str, tuple[str | None, str | None]]:
         """Return `key` and `occurred_at` of stored events."""
-        if not event_ids:
-            return {}
-        rows = await self._fetch(_ABOUT, **scope._asdict(), event_ids=list(event_ids))
+        rows = await self._rows(scope).fetch(event_sql.ABOUT, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 
     def _wanted(self, chunk: list[Stored]) -> list[Stored]:
@@ -176,22 +121,5 @@ class Reader:
             return chunk
         return [one for one in chunk if one.content is not None and one.content.task_id == self._task_id]
 
-    async def _fetch_refused(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        """Ask the quarantine. Before `receiver migrate`, an old receiver has none."""
-        try:
-            return await self._fetch(statement, **parameters)
-        except NotCommitted as error:
-            if error.errno != _NO_SUCH_TABLE:
-                raise
-            return []
-
-    async def _fetch(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        tries = 0
-        while True:
-            try:
-                return await self._lane.read(lambda tx: tx.fetch(statement, parameters), budget_s=_TIMES.statement_s)
-            except NotCommitted as error:
-                tries += 1
-                if tries == _TRIES or not error.kind.passes:
-                    raise
-            await asyncio.sleep(_PAUSE_S)
+    def _rows(self, scope: Scope | None = None) -> Rows:
+        return Rows(self._lane, scope._asdict() if scope else {}, _TIMES.statement_s, _TRIES)

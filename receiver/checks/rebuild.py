@@ -11,12 +11,12 @@ reason, the views of tasks with a refused event that waits for a person stay as 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import NotCommitted
-from orbit.mysql.statement import Statement
+from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
 from receiver.checks.examine import examine
 from receiver.checks.rules import Problem, Scope, View, contested, judge, repairable
+from receiver.inbox import event_sql, view_sql
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -31,70 +31,13 @@ PASSES: Final = 10
 
 CALL_S: Final = 30.0
 
-_DUPLICATE: Final = 1062
-
-_KEY: Final = ("consumer_name", "queue_id")
-_WHERE: Final = " WHERE consumer_name = %s AND queue_id = %s"
-_VALUES: Final = ("task_version", "last_event_id", "state", "result")
-
-_LOCK: Final = Statement(
-    "SELECT task_id, task_version, last_event_id, state, SHA2(result, 256), applied_events"  # noqa: S608 - constants
-    f" FROM receiver_task_views{_WHERE} AND task_id IN (%s) ORDER BY task_id FOR UPDATE",
-    (*_KEY, "task_ids"),
-)
-_PRESENT: Final = Statement(
-    f"SELECT event_id FROM receiver_inbox{_WHERE} AND event_id IN (%s) ORDER BY event_id LOCK IN SHARE MODE",  # noqa: S608
-    (*_KEY, "event_ids"),
-)
-_MARK: Final = Statement(
-    f"UPDATE receiver_inbox SET applied = 1{_WHERE} AND event_id IN (%s) ORDER BY event_id",  # noqa: S608
-    (*_KEY, "event_ids"),
-)
-_CREATE: Final = Statement(
-    "INSERT INTO receiver_task_views (consumer_name, queue_id, task_id, task_version, last_event_id, state, result,"
-    " applied_events, created_at, updated_at)"
-    " VALUES (%s, %s, %s, %s, %s, %s, %s, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6))",
-    (*_KEY, "task_id", *_VALUES),
-)
-_REPLACE: Final = Statement(
-    "UPDATE receiver_task_views SET task_version = %s, last_event_id = %s, state = %s, result = %s,"  # noqa: S608
-    f" updated_at = UTC_TIMESTAMP(6){_WHERE} AND task_id = %s",
-    (*_VALUES, *_KEY, "task_id"),
-)
-_REPLACE_REST: Final = Statement(
-    "UPDATE receiver_task_views SET task_version = %s, last_event_id = %s, state = %s,"  # noqa: S608
-    f" updated_at = UTC_TIMESTAMP(6){_WHERE} AND task_id = %s",
-    ("task_version", "last_event_id", "state", *_KEY, "task_id"),
-)
-_COUNT: Final = Statement(
-    f"UPDATE receiver_task_views SET applied_events = %s{_WHERE} AND task_id = %s",  # noqa: S608
-    ("applied_events", *_KEY, "task_id"),
-)
-
 
 class _Changed(Exception):
     """One of the rows has changed since they were read. Raised in the transaction, so that it is undone."""
 
 
-class Chosen(NamedTuple):
-    """The faults that can be repaired, how many cannot, and the tasks that are left out because of refused events."""
-
-    faults: list[Fault]
-    left: int
-    left_out: set[str]
-
-
-async def choose(reader: Reader, scope: Scope, faults: Sequence[Fault], *, include_refused: bool) -> Chosen:
-    """Choose what to repair. Raises NotCommitted."""
-    able = [fault for fault in faults if repairable(fault)]
-    refused = await reader.refused(scope) if able and not include_refused else []
-    chosen = [fault for fault in able if not contested(fault, refused)]
-    left_out = {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
-    return Chosen(chosen, len(faults) - len(able), left_out)
-
-
 async def rebuild(
-    reader: Reader, lane: Lane, scope: Scope, *, include_refused: bool = False
+    reader: Reader, lane: Lane, scope: Scope, *, include_refused: bool = False, dry_run: bool = False
 ) -> tuple[int, int, set[str]]:
     """Rebuild the views of one scope. Return the numbers of changes and of problems that the inbox cannot repair.
 
@@ -108,11 +51,17 @@ async def rebuild(
         left = again = 0
         left_out = set()
         async for faults in examine(reader, scope):
-            chosen = await choose(reader, scope, faults, include_refused=include_refused)
-            left += chosen.left + len(chosen.faults)
-            left_out |= chosen.left_out
-            again += len(chosen.faults)
-            changes += await _repair(lane, scope, chosen.faults, first=number == 0)
+            able = [fault for fault in faults if repairable(fault)]
+            refused = await reader.refused(scope) if able and not include_refused else []
+            chosen = [fault for fault in able if not contested(fault, refused)]
+            left += len(faults) - len(able)
+            left_out |= {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
+            if dry_run:
+                changes += len({fault.task_id for fault in chosen})
+                continue
+            left += len(chosen)
+            again += len(chosen)
+            changes += await _repair(lane, scope, chosen, first=number == 0)
         if not again:
             break
     return changes, left, left_out
@@ -154,7 +103,7 @@ async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int
     except _Changed:
         return 0
     except NotCommitted as error:
-        if error.errno != _DUPLICATE and not error.kind.passes:
+        if error.errno != DUPLICATE_KEY and not error.kind.passes:
             raise
         return 0
 
@@ -162,10 +111,10 @@ async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int
 async def _write(transaction: Transaction, scope: Scope, wrong: dict[str, Stored]) -> int:
     key = scope._asdict()
     event_ids = [stored.event_id for stored in wrong.values()]
-    if len(await transaction.fetch(_PRESENT, {**key, "event_ids": event_ids})) < len(event_ids):
+    if len(await transaction.fetch(event_sql.HOLD, {**key, "event_ids": event_ids})) < len(event_ids):
         raise _Changed  # `receiver prune` has removed one together with its view
     if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
-        await transaction.execute(_MARK, {**key, "event_ids": unmarked})
+        await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
     views = await _locked(transaction, scope, sorted(wrong))
     writes: list[Asked] = []
     for task_id, stored in wrong.items():
@@ -179,10 +128,10 @@ async def _write(transaction: Transaction, scope: Scope, wrong: dict[str, Stored
             "state": stored.content.state,
         }
         if stored.pruned:
-            writes.append((_REPLACE_REST, {**key, **values}))
+            writes.append((view_sql.REPLACE_BUT_RESULT, {**key, **values}))
             continue
         values["result"] = stored.content.result_text
-        writes.append((_REPLACE if task_id in views else _CREATE, {**key, **values}))
+        writes.append((view_sql.REPLACE if task_id in views else view_sql.CREATE, {**key, **values}))
     await transaction.together(*writes)
     return len(writes)
 
@@ -193,7 +142,7 @@ async def _count(transaction: Transaction, scope: Scope, miscounted: dict[str, F
         raise _Changed
     await transaction.together(
         *(
-            (_COUNT, {**scope._asdict(), "task_id": task_id, "applied_events": fault.counted})
+            (view_sql.SET_COUNT, {**scope._asdict(), "task_id": task_id, "applied_events": fault.counted})
             for task_id, fault in miscounted.items()
         )
     )
@@ -201,5 +150,5 @@ async def _count(transaction: Transaction, scope: Scope, miscounted: dict[str, F
 
 
 async def _locked(transaction: Transaction, scope: Scope, task_ids: list[str]) -> dict[str, View]:
-    rows = await transaction.fetch(_LOCK, {**scope._asdict(), "task_ids": task_ids})
+    rows = await transaction.fetch(view_sql.LOCK, {**scope._asdict(), "task_ids": task_ids})
     return {row[0]: View(*row) for row in rows}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -12,11 +11,12 @@ from msgspec import UNSET
 
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from receiver.binding import OLDER_NODE, rebind
-from receiver.commands.run import print_lines, read_settings, run, say
-from receiver.consume import find_subscription, scope
+from receiver.commands.run import read_settings, run, say
+from receiver.consume import find_subscription
 from receiver.inbox.store import Store
 from receiver.settings import load_consume
 from receiver.startup import CALL_S, check_at_start
@@ -39,22 +39,22 @@ def bind() -> None:
 
 
 async def _bind(settings: ConsumeSettings) -> None:
-    async with AsyncExitStack() as stack:
-        client = await stack.enter_async_context(OrbitClient(settings.url, settings.credentials))
-        lane = Lane(settings.dsn, name="receiver-bind")
-        stack.push_async_callback(lane.close)
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-bind") as lane,
+    ):
         before = (await find_subscription(client, settings)).binding
         await check_at_start(lane)
-        others = await Store(lane, **scope(settings), on_result=None).other_names()
+        others = await Store(lane, **settings.scope, on_result=None).other_names()
         bound = await rebind(client, lane, settings)
         if before is not UNSET and before.handler and before.name in others:
             # The new name's inbox is empty, but the user's tables are not. A repair would double their rows.
-            await lane.run(partial(note_pruned, scope=scope(settings), until=datetime.now(UTC)), budget_s=CALL_S)
+            await lane.run(partial(note_pruned, scope=settings.scope, until=datetime.now(UTC)), budget_s=CALL_S)
             say(f"earlier results were handled as {before.name}; a replay skips them like pruned ones")
     if bound is None:
         say(f"{OLDER_NODE}; the database has only recorded whether there is a handler")
         return
-    print_lines(_line(bound))
+    write_lines(_line(bound))
     if before is not UNSET and before != bound:
         say(f"before: {_line(before)}")
         if before.database_id != bound.database_id:

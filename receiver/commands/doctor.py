@@ -9,19 +9,22 @@ from typing import TYPE_CHECKING, Final
 import click
 from msgspec import UNSET, Struct, UnsetType
 
-from orbit.mysql.errors import DatabaseError, Kind
+from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
 from orbit.terminal.printer import json_option
 from receiver.binding import UNNOTICED, BindingRefused, check_binding
 from receiver.checks import advice
-from receiver.commands.run import EXPECTED, FAILURE, print_lines, run, sentence
+from receiver.commands.run import FAILURE, run
 from receiver.consume import find_subscription
+from receiver.failures import EXPECTED, sentence
 from receiver.inbox.store import Store
+from receiver.problems import NO_QUARANTINE, paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.startup import (
     CALL_S,
@@ -68,6 +71,14 @@ class Check(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return said if self.advice is UNSET else f"{said}\n{'':<9}-> {self.advice}"
 
 
+_UNPROVEN: Final = Check(
+    state=State.WARNING,
+    check="COMMIT",
+    detail="not tested, because no event is stored yet, or other sessions have locked all",
+    advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
+)
+
+
 @click.command(epilog=examples("receiver doctor", "receiver doctor --json"))
 @json_option
 def doctor(*, as_json: bool) -> None:
@@ -87,7 +98,7 @@ def doctor(*, as_json: bool) -> None:
 async def _doctor(variables: Mapping[str, str], *, as_json: bool) -> bool:
     failed = False
     async for check in diagnose(variables):
-        print_lines(line(members(check), as_json=True) if as_json else check.text())
+        write_lines(line(members(check), as_json=True) if as_json else check.text())
         failed |= check.state is State.FAILED
     return failed
 
@@ -120,22 +131,21 @@ async def _subscription(settings: ConsumeSettings) -> Check:
     except EXPECTED as error:
         return Check(state=State.FAILED, check=name, detail=sentence(error), advice=advice.for_subscription(error))
     if not subscription.enabled:
-        todo = f"run: orbit sub resume {subscription.subscription_id}"
-        return Check(state=State.WARNING, check=name, detail="it is paused, so no events are delivered", advice=todo)
+        problem = paused(subscription.subscription_id)
+        return Check(state=State.WARNING, check=name, detail=problem.title, advice=problem.todo)
     return Check(state=State.OK, check=name)
 
 
 async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
     if (reason := exposure(dsn)) is not None:
         yield Check(state=State.WARNING, check="encryption", detail=reason, advice="use TLS with ssl_ca")
-    lane = Lane(dsn, name="receiver-doctor")
     # Without valid settings, any queue will do, because nothing is stored.
-    queue_id = "0" * 32 if settings is None else settings.credentials.queue_id
-    store = Store(lane, consumer_name=DEFAULT_NAME if settings is None else settings.consumer_name, queue_id=queue_id)
-    try:
+    scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
+    async with Lane(dsn, name="receiver-doctor") as lane:
+        store = Store(lane, **scope, on_result=None)
         for name, check in database_checks(lane, store).items():
             try:
-                await check()
+                skipped = await check() is False
             except DatabaseRefused as error:
                 for problem in error.problems:
                     todo = advice.for_problem(problem)
@@ -145,7 +155,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 if name == "server and tables":
                     return
             else:
-                yield Check(state=State.OK, check=name)
+                yield _UNPROVEN if skipped else Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
         if settings is not None and subscribed:
@@ -153,8 +163,6 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
         if settings is not None and settings.handler is not None:
             async for found in _handler(lane):
                 yield found
-    finally:
-        await lane.close()
 
 
 async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
@@ -187,7 +195,7 @@ async def _handler(lane: Lane) -> AsyncIterator[Check]:
 def _about(error: DatabaseError, dsn: DSN) -> str | UnsetType:
     if error.kind is Kind.UNCONFIRMED:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
-    if error.errno in {1142, 1143}:
+    if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
         return f"as an administrator, run: GRANT SELECT, INSERT, UPDATE ON `{dsn.database}`.* TO the account"
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
@@ -200,7 +208,7 @@ async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
     _, tables = await look(transaction)
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
     if missing := await look_at_quarantine(transaction):
-        found.append((f"refused events are only logged, because {missing}", MIGRATE))
+        found.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
     ((roles,),) = await transaction.fetch(_ROLES)
     grants = (
         _GRANTS if roles == "NONE" else Statement(f"SHOW GRANTS FOR CURRENT_USER() USING {roles}".replace("%", "%%"))

@@ -12,7 +12,7 @@ from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
 from orbit.terminal.lines import word
-from receiver.inbox.look import Look
+from receiver.inbox.look import CALL_S, Look
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -41,11 +41,8 @@ ID_IN_TEXT: Final = "event_id_in_text"
 @asynccontextmanager
 async def looking(settings: Settings) -> AsyncIterator[Look]:
     """Open the tables of the configured receiver."""
-    lane = Lane(settings.dsn, name="receiver-look")
-    try:
-        yield Look(lane, consumer_name=settings.consumer_name, queue_id=settings.credentials.queue_id)
-    finally:
-        await lane.close()
+    async with Lane(settings.dsn, name="receiver-look") as lane:
+        yield Look(lane, **settings.scope, budget_s=CALL_S)
 
 
 def members_of(stored: StoredEvent) -> Members:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
-from receiver.commands.run import FAILURE, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
-from receiver.settings import load_dsn
+from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
+from receiver.settings import load_dsn, warn_of_exposure
 from receiver.upkeep.migrate import STEPS
 from receiver.upkeep.migrate import migrate as run_steps
 
@@ -15,7 +15,7 @@ from receiver.upkeep.migrate import migrate as run_steps
 @click.command(epilog=examples("receiver migrate --check", "receiver migrate"))
 @click.option("--check", is_flag=True, help="Change nothing, and exit with 1 if there is something to do.")
 @log_level_option
-def migrate(log_level: str, *, check: bool) -> None:
+def migrate(*, check: bool) -> None:
     """Bring the tables to the version of this receiver.
 
     Run this after an upgrade. Receivers can go on meanwhile, also older ones. It is safe to repeat, whatever has ended
@@ -23,7 +23,6 @@ def migrate(log_level: str, *, check: bool) -> None:
 
     Tables that somebody has changed so that events no longer fit are refused, and the message names the change.
     """
-    configure_logging(log_level.upper())
     dsn = read_settings(load_dsn)
     warn_of_exposure(dsn)
     steps = run(run_steps(dsn, check=check))
@@ -32,6 +31,6 @@ def migrate(log_level: str, *, check: bool) -> None:
     if not steps:
         say("nothing to do: the tables have the version of this receiver")
     if check and steps:
-        print_lines(f"missing_steps={len(steps)}")
+        write_lines(f"missing_steps={len(steps)}")
         raise SystemExit(FAILURE)
-    print_lines(f"version={STEPS[-1].version}")
+    write_lines(f"version={STEPS[-1].version}")

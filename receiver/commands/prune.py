@@ -9,15 +9,14 @@ import click
 
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from receiver.checks.reading import Reader
 from receiver.commands.progress import progress
-from receiver.commands.run import USAGE, fail, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
-from receiver.consume import scope
-from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn
+from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
+from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure
 from receiver.startup import check_again
 from receiver.upkeep.horizon import read_horizon
 from receiver.upkeep.prune import Pruned, Pruner
@@ -47,7 +46,7 @@ LONGEST: Final = timedelta(days=36500)
     help="Remove all rows of old tasks, with their views. This needs ORBIT_RECEIVER_PRUNE_DSN.",
 )
 @log_level_option
-def prune(log_level: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
+def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     """Remove the results of old events from the inbox.
 
     Everything else stays: the ids, the digests and the versions, so a late duplicate is still recognised, and the views
@@ -58,7 +57,6 @@ def prune(log_level: str, older_than: timedelta, *, dry_run: bool, whole_tasks: 
 
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
     """
-    configure_logging(log_level.upper())
     settings = read_settings(load)
     dsn = read_settings(load_prune_dsn)
     if dsn is None and whole_tasks:
@@ -71,9 +69,9 @@ def prune(log_level: str, older_than: timedelta, *, dry_run: bool, whole_tasks: 
     pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
     would = "would_remove" if dry_run else "removed"
     if whole_tasks:
-        print_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}")
+        write_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}")
     else:
-        print_lines(f"{would}_results={pruned.events} saved_bytes={pruned.saved_bytes}")
+        write_lines(f"{would}_results={pruned.events} saved_bytes={pruned.saved_bytes}")
 
 
 async def _prune(
@@ -84,7 +82,7 @@ async def _prune(
     async with Reader(dsn) as reader:
         length = await reader.size()
     with progress("pruning", length) as shown:
-        async with Pruner(dsn, **scope(settings), progress=shown, state_dsn=settings.dsn) as pruner:
+        async with Pruner(dsn, **settings.scope, progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending
             before = await pruner.before(older_than, limit)
             _explain(before, limit)
@@ -92,18 +90,11 @@ async def _prune(
                 whose = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
                 say(f"the database in {variable} has no events for {whose}; check that it is the right one")
             if not dry_run:
-                await _check(dsn)
+                async with Lane(dsn, name="receiver-prune-check") as lane:
+                    await check_again(lane)
             if whole_tasks:
                 return await pruner.tasks(before, dry_run=dry_run)
             return await pruner.results(before, without=horizon.given, dry_run=dry_run)
-
-
-async def _check(dsn: DSN) -> None:
-    lane = Lane(dsn, name="receiver-prune-check")
-    try:
-        await check_again(lane)
-    finally:
-        await lane.close()
 
 
 def _explain(before: datetime, limit: datetime | None) -> None:

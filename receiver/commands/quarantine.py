@@ -13,15 +13,17 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, TransportError, new_operation_key
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
+from receiver.backlog import PAGE, delivery_pages
 from receiver.binding import check_binding
 from receiver.commands.looking import damage, document, looking
-from receiver.commands.run import FAILURE, fail, print_lines, read_settings, run, say
-from receiver.consume import NOT_AVAILABLE, arguments, scope
+from receiver.commands.run import FAILURE, fail, read_settings, run, say
+from receiver.consume import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed
 from receiver.inbox.settle import Undecided
@@ -39,7 +41,6 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import Entry
     from receiver.settings import ConsumeSettings, Settings
 
-PAGE: Final = 200
 CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
 
 _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
@@ -53,6 +54,7 @@ def quarantine() -> None:
     They are not acknowledged, so Orbit sends them again until their deliveries are EXPIRED. Each is named by the id of
     its delivery.
     """
+    configure_logging("WARNING")
 
 
 @quarantine.command("list")
@@ -70,7 +72,6 @@ def list_entries(*, everything: bool, as_json: bool) -> None:
                 if everything or entry.state is State.OPEN:
                     out.members(_members(entry))
 
-    configure_logging("WARNING")
     run(work(read_settings(load)))
 
 
@@ -102,7 +103,6 @@ def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
                         shown["detail"] = word(CHANGED)
         return shown | (document("event", text) if show_event else {})
 
-    configure_logging("WARNING")
     found = run(work(read_settings(load)))
     if found is None:
         fail(_unknown(delivery_id), FAILURE)
@@ -127,19 +127,16 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> No
 
     async def work(settings: ConsumeSettings) -> tuple[int, int]:
         done = failed = 0
-        lane = Lane(settings.dsn, name="receiver-retry")
-        try:
+        async with Lane(settings.dsn, name="receiver-retry") as lane:
             await check_at_start(lane)
             await _check_binding(lane, settings)
-            store = Store(lane, **arguments(settings))
+            store = Store(lane, **settings.for_store)
             async with _opened(settings) as rows:
                 for delivery_id in await _chosen(rows, delivery_ids):
                     result = await _try(store, rows, delivery_id)
                     done += "reason" not in result
                     failed += "reason" in result
                     out.members({name: word(value) for name, value in result.items()})
-        finally:
-            await lane.close()
         return done, failed
 
     configure_logging("ERROR")
@@ -180,7 +177,6 @@ def discard(delivery_ids: Sequence[str], *, in_orbit: bool) -> None:
                 ]
         return problems
 
-    configure_logging("WARNING")
     if problems := run(work(read_settings(load))):
         fail("; ".join(problems), FAILURE)
 
@@ -205,7 +201,6 @@ def expired(*, as_json: bool) -> None:
                 said = {} if entry is None else {"quarantine": word(entry.state), "reason": word(entry.reason)}
                 out(msgspec.Raw(msgspec.json.encode(members(delivery) | said)))
 
-    configure_logging("WARNING")
     run(work(read_settings(load_consume)))
 
 
@@ -230,34 +225,24 @@ def grant(delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> No
         granted = 0
         async with OrbitClient(settings.url, settings.credentials) as client:
             chosen = list(delivery_ids)
-            after: str | None = None
-            while everything:
-                page = await client.list_deliveries(
-                    settings.subscription_id, state=DeliveryState.EXPIRED, after=after, limit=PAGE
-                )
-                chosen += [one.delivery_id for one in page.deliveries]
-                if page.next is msgspec.UNSET:
-                    break
-                after = page.next
+            if everything:
+                async for page in delivery_pages(client, settings.subscription_id, DeliveryState.EXPIRED):
+                    chosen += [one.delivery_id for one in page]
             for start in range(0, len(chosen), PAGE):
                 granting = (client.grant(new_operation_key(), one, attempts) for one in chosen[start : start + PAGE])
                 granted += sum(await asyncio.gather(*map(_settled, granting)))
         return granted, len(chosen) - granted
 
-    configure_logging("WARNING")
     granted, acknowledged = run(work(read_settings(load_consume)))
-    print_lines(f"granted={granted} already_acknowledged={acknowledged}")
+    write_lines(f"granted={granted} already_acknowledged={acknowledged}")
 
 
 @asynccontextmanager
 async def _opened(settings: Settings, *, checked: bool = False) -> AsyncIterator[Quarantine]:
-    lane = Lane(settings.dsn, name="receiver-quarantine")
-    try:
+    async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         if checked:
             await check_again(lane)
-        yield Quarantine(lane, **scope(settings))
-    finally:
-        await lane.close()
+        yield Quarantine(lane, **settings.scope)
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:

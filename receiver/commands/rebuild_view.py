@@ -7,15 +7,14 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit.mysql.lane import Lane
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.checks.examine import examine
 from receiver.checks.reading import Reader
-from receiver.checks.rebuild import choose, rebuild
+from receiver.checks.rebuild import rebuild
 from receiver.commands.progress import progress
-from receiver.commands.run import FAILURE, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
-from receiver.settings import load_dsn
+from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
+from receiver.settings import load_dsn, warn_of_exposure
 from receiver.startup import check_again
 
 if TYPE_CHECKING:
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
     " events are right.",
 )
 @log_level_option
-def rebuild_view(log_level: str, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
+def rebuild_view(task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Repair views that do not fit the stored events.
 
     It prints the number of changes. Receivers can go on meanwhile. It deletes nothing, and does not change views whose
@@ -41,11 +40,10 @@ def rebuild_view(log_level: str, task_id: str | None, *, dry_run: bool, include_
 
     The exit code is 0 if no problems remain, and 1 otherwise.
     """
-    configure_logging(log_level.upper())
     dsn = read_settings(load_dsn)
     warn_of_exposure(dsn)
     changes, left, left_out = run(_rebuild(dsn, task_id, dry_run=dry_run, include_refused=include_refused))
-    print_lines(f"{'would_change' if dry_run else 'changed'}={changes}")
+    write_lines(f"{'would_change' if dry_run else 'changed'}={changes}")
     for one in sorted(left_out):
         say(f"left out: task {one}, because a refused event of it waits for a person")
     if left_out:
@@ -60,24 +58,13 @@ async def _rebuild(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refu
     """Return the numbers of changes and of problems that remain, and the tasks that are left out."""
     changes = left = 0
     left_out: set[str] = set()
-    async with Reader(dsn, task_id=task_id) as reader:
-        lane = Lane(dsn, name="receiver-rebuild")
-        try:
-            if not dry_run:
-                await check_again(lane)
-            with progress("rebuilding", await reader.size()) as reader.progress:
-                for scope in await reader.scopes():
-                    if dry_run:
-                        async for faults in examine(reader, scope):
-                            chosen = await choose(reader, scope, faults, include_refused=include_refused)
-                            changes += len({fault.task_id for fault in chosen.faults})
-                            left += chosen.left
-                            left_out |= chosen.left_out
-                    else:
-                        done, remaining, without = await rebuild(reader, lane, scope, include_refused=include_refused)
-                        changes += done
-                        left += remaining
-                        left_out |= without
-        finally:
-            await lane.close()
+    async with Reader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
+        if not dry_run:
+            await check_again(lane)
+        with progress("rebuilding", await reader.size()) as reader.progress:
+            for scope in await reader.scopes():
+                done, rest, out = await rebuild(reader, lane, scope, include_refused=include_refused, dry_run=dry_run)
+                changes += done
+                left += rest
+                left_out |= out
     return changes, left, left_out

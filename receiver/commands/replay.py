@@ -14,15 +14,15 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from receiver.binding import BindingRefused, bind, check_binding
 from receiver.commands.progress import progress
-from receiver.commands.run import FAILURE, fail, log_level_option, print_lines, read_settings, run, say
-from receiver.consume import arguments, find_subscription
+from receiver.commands.run import FAILURE, fail, log_level_option, read_settings, run, say
+from receiver.consume import find_subscription
 from receiver.inbox.store import Store
 from receiver.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure
@@ -54,9 +54,7 @@ class _Since(click.ParamType[datetime]):
 @click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option
-def replay(
-    log_level: str, since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool
-) -> None:
+def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:
     """Get results from Orbit that the inbox lacks.
 
     Each is stored as if it had just arrived, with your function in RECEIVER_HANDLER. Stored, pruned and discarded
@@ -67,7 +65,6 @@ def replay(
     """
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
-    configure_logging(log_level.upper())
     settings = read_settings(load_consume)
     warn_of_exposure(settings.dsn)
     collect_less_often()
@@ -76,7 +73,7 @@ def replay(
     done = run(_replay(settings, [Selection(one, since, task_id) for one in sources], dry_run=dry_run))
     stored = f"applied={done.applied} stale={done.stale} refused={done.refused}"
     skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
-    print_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
+    write_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
     if done.applied and settings.handler is None:
         say("RECEIVER_HANDLER is not set; if your own tables need these results, run `receiver reprocess`")
     if done.pruned:
@@ -116,9 +113,8 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
 async def _check_database(
     client: OrbitClient, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
 ) -> None:
-    lane = Lane(settings.dsn, name="receiver-replay-check")
-    try:
-        store = Store(lane, **arguments(settings))
+    async with Lane(settings.dsn, name="receiver-replay-check") as lane:
+        store = Store(lane, **settings.for_store)
         for check in database_checks(lane, store).values():
             await check()
         if subscription.binding is UNSET and (others := await store.other_names()):
@@ -132,5 +128,3 @@ async def _check_database(
         await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
         if settings.handler is not None:
             await check_handler_tables(lane)
-    finally:
-        await lane.close()

@@ -13,30 +13,20 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_name
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from receiver.checks.reading import Reader
 from receiver.commands.progress import progress
-from receiver.commands.run import (
-    USAGE,
-    fail,
-    log_level_option,
-    print_lines,
-    read_settings,
-    run,
-    say,
-    warn_of_exposure,
-)
-from receiver.consume import scope
+from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
 from receiver.handler import VARIABLE, OnResult, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
 from receiver.reprocess.index import Index
 from receiver.reprocess.run import BUDGET_S, Position, ReprocessRefused, Run
-from receiver.settings import load
+from receiver.settings import load, warn_of_exposure
 from receiver.startup import check_again
 
 if TYPE_CHECKING:
@@ -49,7 +39,7 @@ _NAME_LENGTH: Final = 48
 @click.option("--run", "name", metavar="NAME", required=True, help="The name under which the position is stored.")
 @click.option("--handler", "function", metavar="MODULE:FUNCTION", required=True, help="The function to call.")
 @log_level_option
-def reprocess(log_level: str, name: str, function: str) -> None:
+def reprocess(name: str, function: str) -> None:
     """Run a function over the stored events.
 
     Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
@@ -57,7 +47,6 @@ def reprocess(log_level: str, name: str, function: str) -> None:
 
     This is for one RECEIVER_NAME and queue. It has the settings of `receiver consume`, but does not ask Orbit.
     """
-    configure_logging(log_level.upper())
     settings = read_settings(load)
     details = read_settings(wants_details)
     try:
@@ -67,7 +56,7 @@ def reprocess(log_level: str, name: str, function: str) -> None:
         fail(str(error).replace(VARIABLE, "--handler"), USAGE)
     warn_of_exposure(settings.dsn)
     done = run(_reprocess(settings, name, handler, details=details))
-    print_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
+    write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
     if done.pruned:
         say(f"results that `receiver prune` has removed, and the function did not get: {done.pruned}")
     if not done.events:
@@ -75,15 +64,15 @@ def reprocess(log_level: str, name: str, function: str) -> None:
 
 
 async def _reprocess(settings: Settings, name: str, handler: OnResult, *, details: bool) -> Position:
-    lane = Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess")
     try:
-        await check_again(lane)
-        if reason := await state.usable(lane):
-            raise ReprocessRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
-        async with Reader(settings.dsn) as reader:
-            size = await reader.size()
-        with closing(Index()) as index:
-            return await _finish(Run(lane, index, scope(settings), name, handler), index, size)
+        async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
+            await check_again(lane)
+            if reason := await state.usable(lane):
+                raise ReprocessRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
+            async with Reader(settings.dsn) as reader:
+                size = await reader.size()
+            with closing(Index()) as index:
+                return await _finish(Run(lane, index, settings.scope, name, handler), index, size)
     except HandlerFailed as failed:
         if details and failed.error is not None:
             for line in "".join(traceback.format_exception(failed.error)).splitlines():
@@ -91,8 +80,6 @@ async def _reprocess(settings: Settings, name: str, handler: OnResult, *, detail
         raise ReprocessRefused(f"{failed}; correct it, and repeat the command to go on") from None
     except sqlite3.OperationalError as error:
         raise ReprocessRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
-    finally:
-        await lane.close()
 
 
 async def _finish(work: Run, index: Index, size: int) -> Position:

@@ -7,32 +7,16 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
-from orbit.runtime.logs import get_logger
-from orbit.runtime.output import OutputFailed, write_lines
+from orbit.runtime.logs import configure_logging, get_logger
+from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from receiver.failures import EXPECTED, sentence
-from receiver.settings import DSN_VARIABLE, WRONG, warn_of_exposure
+from receiver.settings import DSN_VARIABLE, WRONG
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
     from typing import Any
-
-
-__all__ = [
-    "EXPECTED",
-    "FAILURE",
-    "INTERRUPTED",
-    "USAGE",
-    "fail",
-    "log_level_option",
-    "print_lines",
-    "read_settings",
-    "run",
-    "say",
-    "sentence",
-    "warn_of_exposure",
-]
 
 FAILURE: Final = 1
 USAGE: Final = 2
@@ -47,6 +31,8 @@ log_level_option: Final = click.option(
     default="INFO",
     show_default=True,
     type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False),
+    expose_value=False,
+    callback=lambda _context, _option, level: configure_logging(level.upper()),
     help="The lowest level that is logged.",
 )
 
@@ -79,11 +65,6 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
         # Log only classes and positions, because the text of an unexpected error can contain secrets.
         _log.exception("unexpected error")
         fail(f"unexpected {type(error).__name__}; the log has its position in the code", FAILURE)
-
-
-def print_lines(*lines: str) -> None:
-    """Print data on stdout. If this fails, the launcher ends the process."""
-    write_lines(*lines)
 
 
 def say(text: str) -> None:

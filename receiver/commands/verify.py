@@ -9,7 +9,7 @@ import click
 from msgspec import UNSET, Struct, UnsetType
 
 from orbit.mysql.lane import Lane
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
@@ -19,10 +19,10 @@ from receiver.checks.platform import compare
 from receiver.checks.reading import Reader
 from receiver.checks.rules import Fault, Problem, Scope
 from receiver.commands.progress import clear_line, progress
-from receiver.commands.run import FAILURE, log_level_option, print_lines, read_settings, run, say, warn_of_exposure
+from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
 from receiver.consume import find_subscription
 from receiver.loss.check import LossCheck
-from receiver.settings import load_consume, load_dsn
+from receiver.settings import load_consume, load_dsn, warn_of_exposure
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -54,7 +54,7 @@ class Finding(Struct, frozen=True, kw_only=True, omit_defaults=True):
 )
 @json_option
 @log_level_option
-def verify(log_level: str, *, platform: bool, as_json: bool) -> None:
+def verify(*, platform: bool, as_json: bool) -> None:
     """Check all stored events and views.
 
     It prints one line for each problem, with the ids of the event and the task, and changes nothing. A refused event
@@ -62,7 +62,6 @@ def verify(log_level: str, *, platform: bool, as_json: bool) -> None:
 
     The exit code is 0 if there are no problems, and 1 otherwise.
     """
-    configure_logging(log_level.upper())
     settings = read_settings(load_consume) if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_exposure(dsn)
@@ -79,7 +78,7 @@ async def _verify(dsn: DSN, settings: ConsumeSettings | None, *, as_json: bool) 
                 found += len(faults)
                 if faults:
                     clear_line()
-                    print_lines(*(_line(scope, fault, as_json=as_json) for fault in faults))
+                    write_lines(*(_line(scope, fault, as_json=as_json) for fault in faults))
     problems = "no problems" if found == 0 else f"{found} problem{'s' * (found > 1)}"
     say(f"{reader.events} events and {reader.views} views in {time.monotonic() - begun:.0f} s: {problems}")
     return found
@@ -95,13 +94,10 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
         scope = Scope(settings.consumer_name, settings.credentials.queue_id)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
-            lane = Lane(settings.dsn, name="receiver-verify", only_reads=True)
-            check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
-            try:
+            async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
+                check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare(client, settings.subscription_id, reader, scope, check):
                     yield scope, faults
-            finally:
-                await lane.close()
 
 
 def _refused(one: Refused) -> Fault:

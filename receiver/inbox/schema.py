@@ -10,12 +10,19 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from sqlalchemy import Column, MetaData, String, Table
+from sqlalchemy import Column, Index, MetaData, String, Table, text
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import expected_shape
 
 CONSUMER_NAME_LENGTH: Final = 64
+
+# Members are sorted, so an event's own `task_id` is the last in its text. Bytes are searched from the end, so the size
+# of the result hardly matters. Unlike MySQL's JSON functions, this cannot fail an INSERT.
+TASK_OF_EVENT: Final = (
+    "LEFT(SUBSTRING_INDEX(SUBSTRING_INDEX(SUBSTRING_INDEX("
+    """CAST(event AS BINARY), _utf8mb4'"task_id":', -1), _utf8mb4'"', 2), _utf8mb4'"', -1), 32)"""
+)
 
 metadata: Final = MetaData()
 """All tables of the receiver, for Alembic's `target_metadata` or for `create_all`."""
@@ -49,6 +56,8 @@ receiver_inbox: Final = Table(
     Column("event_sha256", String(64), nullable=False, comment="事件原文 UTF-8 字节的 SHA-256，十六进制"),
     Column("applied", TINYINT(1), nullable=False, comment="1 表示该事件推进了结果视图，0 表示到达时已是旧版本"),
     _time("accepted_at", comment="受理时间，数据库时钟的 UTC"),
+    Index("by_task", text(f"({TASK_OF_EVENT})")),
+    Index("by_time", "consumer_name", "queue_id", "accepted_at"),
     **_OPTIONS,
 )
 receiver_task_views: Final = Table(

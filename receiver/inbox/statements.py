@@ -1,4 +1,4 @@
-"""All statements that the receiver uses at run time, compiled once.
+"""The statements of the store's transaction, compiled once.
 
 No decision depends on the row count or LAST_INSERT_ID, because triggers on the tables can change both: an AFTER trigger
 resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger that fills a column, an unchanged row counts as changed.
@@ -93,6 +93,7 @@ SELECT_RECORDED: Final = compile_statement(
 SELECT_ANY_RECORDED: Final = compile_statement(
     select(receiver_inbox.c.event_id)
     .where(same(receiver_inbox, "consumer_name", "queue_id"))
+    .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .order_by(receiver_inbox.c.event_id)
     .limit(bindparam("most"))
 )
@@ -112,14 +113,11 @@ def _move_time(by: str) -> Statement:
 MOVE_TIME: Final = _move_time("1")
 MOVE_TIME_BACK: Final = _move_time("-1")
 """Two updates that together do not change the row, but that MySQL must write to its logs."""
-IS_STORED: Final = (
-    "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
-    " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
-)
-"""A condition for a row `q` of the quarantine: its event was stored later."""
 
 SELECT_MANY: Final = compile_statement(
-    select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied).where(_EVENTS)
+    select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied)
+    .where(_EVENTS)
+    .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
 )
 """Find the recorded ones among many events: event id, digest, applied."""
 

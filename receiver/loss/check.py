@@ -7,20 +7,20 @@ commits in the transaction that has seen those rows. If the database goes back, 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from orbit.mysql.errors import NotCommitted
-from orbit.mysql.statement import Statement
 from orbit.protocol.http.acknowledged import Checkpoint
 from orbit.sdk import HTTPError
-from receiver.inbox import state
+from receiver.inbox import event_sql, state, view_sql
+from receiver.inbox.access import Rows, if_migrated
 from receiver.loss.frozen import frozen
+from receiver.quarantine.rows import Quarantine
 from receiver.upkeep.pruned import pruned_until
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -28,28 +28,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.acknowledged import AcknowledgedPage
     from orbit.sdk import OrbitClient
 
-T = TypeVar("T")
-
 CALL_S: Final = 10.0
-
-_NAMES: Final = ("event_ids", "consumer_name", "queue_id")
-_JOINED: Final = (
-    "FROM JSON_TABLE(%s, '$[*]' COLUMNS (id VARCHAR(32) CHARACTER SET utf8mb4 PATH '$')) AS given"
-    " LEFT JOIN receiver_inbox FORCE INDEX (PRIMARY) ON consumer_name = %s AND queue_id = %s AND event_id = given.id"
-)
-_STORED: Final = Statement(f"SELECT COUNT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) {_JOINED}", _NAMES)
-_MISSING: Final = Statement(f"SELECT given.id {_JOINED} WHERE event_id IS NULL", _NAMES)
-_OF: Final = "WHERE consumer_name = %s AND queue_id = %s"
-_DISCARDED: Final = Statement(
-    f"SELECT event_id FROM receiver_quarantine {_OF} AND discarded_at IS NOT NULL AND event_id IN (%s)",  # noqa: S608 - constants
-    ("consumer_name", "queue_id", "event_ids"),
-)
-_IN_VIEWS: Final = Statement(
-    f"SELECT last_event_id FROM receiver_task_views {_OF} AND task_id IN (%s)",  # noqa: S608
-    ("consumer_name", "queue_id", "task_ids"),
-)
-_NO_TABLE: Final = frozenset({1142, 1146})
-"""The account may not use the table, or it does not exist."""
 
 
 class NodeTooOld(Exception):
@@ -87,7 +66,7 @@ class LossCheck:
         Safe to cancel and to repeat.
         """
         while True:
-            checked = await self._if_migrated(self._load) or _Checked()
+            checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Checked()
             try:
                 return await self._since(checked, advance=advance)
             except _Moved:
@@ -97,9 +76,8 @@ class LossCheck:
         """Return those of these events that a person has pruned or discarded. A replay leaves them out too."""
         if not event_ids:
             return set()
-        rows = await self._if_migrated(lambda tx: tx.fetch(_DISCARDED, {**self._scope, "event_ids": event_ids}))
-        found = {event_id for (event_id,) in rows or ()}
-        if until := await self._if_migrated(partial(pruned_until, scope=self._scope)):
+        found = await Quarantine(self._lanes, **self._scope).discarded() & {*event_ids}
+        if until := await if_migrated(self._lanes.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S)):
             async for event in frozen(self._client, self._subscription_id, event_ids):
                 if event.occurred_at <= until:
                     found.add(event.event_id)
@@ -108,19 +86,8 @@ class LossCheck:
     async def in_views(self, event_ids: list[str]) -> bool:
         """Return whether a view has one of these events."""
         task_ids = [event.task_id async for event in frozen(self._client, self._subscription_id, event_ids)]
-        if not task_ids:
-            return False
-        given = {**self._scope, "task_ids": task_ids}
-        rows = await self._lanes.read(lambda tx: tx.fetch(_IN_VIEWS, given), budget_s=CALL_S)
-        return not {event_id for (event_id,) in rows}.isdisjoint(event_ids)
-
-    async def _if_migrated(self, work: Callable[[Transaction], Awaitable[T]]) -> T | None:
-        try:
-            return await self._lanes.read(work, budget_s=CALL_S)
-        except NotCommitted as error:
-            if error.errno not in _NO_TABLE:
-                raise
-            return None
+        rows = await Rows(self._lanes, self._scope, CALL_S).fetch(view_sql.LAST_EVENTS, task_ids=task_ids)
+        return not {event_id for event_id, _ in rows}.isdisjoint(event_ids)
 
     async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:
         place = checked.checkpoint
@@ -147,11 +114,11 @@ class LossCheck:
     async def _compare(self, checked: _Checked, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Checked]:
         async def work(tx: Transaction) -> tuple[list[str], _Checked]:
             given = self._given(page.event_ids)
-            ((count, newest),) = await tx.fetch(_STORED, given)
+            ((count, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, given)
             if save and await self._load(tx, lock=True) != checked:
                 raise _Moved
             if count < len(page.event_ids):
-                return [event_id for (event_id,) in await tx.fetch(_MISSING, given)], checked
+                return [event_id for (event_id,) in await tx.fetch(event_sql.MISSING, given)], checked
             if not save:
                 return [], checked
             moved = _Checked(page.checkpoint, max(checked.newest, newest or ""))
@@ -174,7 +141,7 @@ class LossCheck:
     async def _holds(self, tx: Transaction, checked: _Checked) -> bool:
         if not checked.newest:
             return True
-        ((_, newest),) = await tx.fetch(_STORED, self._given([checked.newest.rpartition(" ")[2]]))
+        ((_, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, self._given([checked.newest.rpartition(" ")[2]]))
         return bool(newest == checked.newest)
 
     def _given(self, event_ids: list[str]) -> dict[str, str]:

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.inbox import state
+from receiver.inbox.access import Rows
 from receiver.loss.check import CALL_S, NodeTooOld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Transaction
     from receiver.loss.check import LossCheck
 
 EVERY_S: Final = 10.0
@@ -42,6 +42,7 @@ class LossWatch:
     def __init__(self, check: LossCheck, lanes: LanePool, repair: Callable[[], Awaitable[object]] | None) -> None:
         self._check = check
         self._lanes = lanes
+        self._fetch = Rows(lanes, {}, CALL_S).fetch
         self._repair = repair
         self._checked = asyncio.Event()
         self._usable = False
@@ -127,9 +128,3 @@ class LossWatch:
                 held &= {row[1] for row in await self._fetch(_IN_USE)}
             await asyncio.sleep(QUIET_S / _SAMPLES)
         return not held and await self._fetch(_TABLES) == before
-
-    async def _fetch(self, statement: Statement) -> list[tuple[Any, ...]]:
-        async def work(tx: Transaction) -> list[tuple[Any, ...]]:
-            return await tx.fetch(statement)
-
-        return await self._lanes.read(work, budget_s=CALL_S)

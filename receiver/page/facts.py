@@ -71,15 +71,8 @@ class Facts:
         self._client = client
         # Connections of its own, so that people who look never take one from the events.
         self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts)
-        self.look = Look(
-            self._lanes,
-            consumer_name=settings.consumer_name,
-            queue_id=settings.credentials.queue_id,
-            budget_s=ANSWER_S,
-        )
-        self.quarantine = Quarantine(
-            self._lanes, consumer_name=settings.consumer_name, queue_id=settings.credentials.queue_id
-        )
+        self.look = Look(self._lanes, **settings.scope, budget_s=ANSWER_S)
+        self.quarantine = Quarantine(self._lanes, **settings.scope)
         self._counted: dict[datetime, int] = {}
         self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0

@@ -19,10 +19,11 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_id, parse_time
 from receiver.find import Told, by_key, last_told, told_by
 from receiver.inbox.body import body_of
-from receiver.inbox.look import INDEX, TooLarge
+from receiver.inbox.event_sql import INDEX
+from receiver.inbox.look import TooLarge
 from receiver.inbox.outcome import Outcome
 from receiver.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts
-from receiver.page.problems import problems
+from receiver.problems import problems
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

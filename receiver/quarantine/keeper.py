@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
-from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger
 from receiver.quarantine.refusal import KEPT, Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
@@ -20,8 +19,6 @@ from receiver.quarantine.rows import Quarantine, QuarantineFull
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from orbit.mysql.connection.hosts import Hosts
-    from orbit.mysql.dsn import DSN
     from orbit.protocol.events.event import Event
     from receiver.inbox.outcome import Outcome
 
@@ -85,9 +82,7 @@ class Keeper:
             self._length -= len(refused.text)
             try:
                 await self._quarantine.keep(refused)
-            except DatabaseError as error:
-                self._fail(refused, str(error))
-            except QuarantineFull as error:
+            except (DatabaseError, QuarantineFull) as error:
                 self._fail(refused, str(error))
             except Exception as error:  # noqa: BLE001 - a defect here must not end the keeper, and no caller waits for it
                 self._fail(refused, f"unexpected {type(error).__name__}")
@@ -99,15 +94,3 @@ class Keeper:
         _log.warning(
             "refused event not kept", delivery_id=refused.delivery_id, event_id=refused.event_id, reason=reason
         )
-
-
-@asynccontextmanager
-async def keeping(dsn: DSN, hosts: Hosts, *, consumer_name: str, queue_id: str) -> AsyncIterator[Keeper]:
-    """Run a keeper with a connection of its own until the context ends."""
-    lane = Lane(dsn, name="receiver-quarantine", hosts=hosts)
-    try:
-        keeper = Keeper(Quarantine(lane, consumer_name=consumer_name, queue_id=queue_id))
-        async with keeper.running():
-            yield keeper
-    finally:
-        await lane.close()

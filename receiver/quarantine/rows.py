@@ -1,9 +1,10 @@
-"""The table of refused events. Its SQL is here, because only people and the keeper use it.
+"""The table of refused events, with its SQL.
 
 An event counts as stored when the inbox has it with the same digest. So nothing has to be marked after it has arrived
 again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
 event that is stored or discarded.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -11,8 +12,9 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.statement import Statement
+from receiver.inbox import view_sql
+from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
-from receiver.inbox.statements import IS_STORED
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -27,82 +29,51 @@ MOST: Final = 1000
 each. An event has at most 512 KiB."""
 CALL_S: Final = 5.0
 
-_KEY: Final = ("consumer_name", "queue_id", "delivery_id")
-_SCOPE: Final = "q.consumer_name = %s AND q.queue_id = %s"
-_STATE: Final = f"IF({IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
+_MINE: Final = "FROM receiver_quarantine AS q WHERE $scope"
+_ONE: Final = "WHERE $scope AND delivery_id = $delivery_id"
+_IS_STORED: Final = (
+    "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
+    " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
+)
+_WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
+_STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 _COLUMNS: Final = (
     f"q.delivery_id, {_STATE}, q.reason, q.event_id, q.task_id, q.times_seen, q.first_seen_at, q.last_seen_at,"
     " q.event_sha256, q.recorded_event_id, q.recorded_sha256, q.detail"
 )
 
-_AGAIN: Final = Statement(
-    "UPDATE receiver_quarantine SET reason = %s, detail = %s, recorded_event_id = %s, recorded_sha256 = %s,"
-    " times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6)"
-    " WHERE consumer_name = %s AND queue_id = %s AND delivery_id = %s AND event_sha256 = %s",
-    ("reason", "detail", "recorded_event_id", "recorded_sha256", *_KEY, "event_sha256"),
+_AGAIN: Final = sql(
+    "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
+    " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6)"
+    f" {_ONE} AND event_sha256 = $event_sha256"
 )
-_COUNT: Final = Statement(f"SELECT COUNT(*) FROM receiver_quarantine AS q WHERE {_SCOPE}", _KEY[:2])  # noqa: S608 - constants
-_FINISHED: Final = Statement(
-    f"SELECT q.delivery_id FROM receiver_quarantine AS q WHERE {_SCOPE} AND (q.discarded_at IS NOT NULL OR {IS_STORED})"  # noqa: S608
-    " ORDER BY q.last_seen_at LIMIT 1",
-    _KEY[:2],
+_COUNT: Final = sql(f"SELECT COUNT(*) {_MINE}")
+_FINISHED: Final = sql(f"SELECT delivery_id {_MINE} AND {_STATE} <> 'open' ORDER BY last_seen_at LIMIT 1")
+_REUSE: Final = sql(
+    f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_ONE}"
 )
-_REUSE: Final = Statement(
-    "UPDATE receiver_quarantine SET delivery_id = %s, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6)"
-    " WHERE consumer_name = %s AND queue_id = %s AND delivery_id = %s",
-    ("new_id", *_KEY),
-)
+_KEY: Final = ("consumer_name", "queue_id", "delivery_id")
 _VALUES: Final = (
     "reason", "detail", "event_id", "task_id", "event", "event_sha256", "recorded_event_id", "recorded_sha256",
 )  # fmt: skip
 _ADD: Final = Statement(
-    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY, *_VALUES))}, times_seen, first_seen_at, last_seen_at)"  # noqa: S608
+    f"INSERT INTO receiver_quarantine ({', '.join((*_KEY, *_VALUES))}, times_seen, first_seen_at, last_seen_at)"
     f" VALUES ({', '.join(['%s'] * len((*_KEY, *_VALUES)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUES)},"
     " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, discarded_at = NULL",
     (*_KEY, *_VALUES),
 )
-_OTHER: Final = Statement(
-    "SELECT v.last_event_id, i.event_sha256 FROM receiver_task_views AS v LEFT JOIN receiver_inbox AS i"
-    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
-    " WHERE v.consumer_name = %s AND v.queue_id = %s AND v.task_id = %s",
-    (*_KEY[:2], "task_id"),
-)
-_LIST: Final = Statement(
-    f"SELECT {_COLUMNS} FROM receiver_quarantine AS q WHERE {_SCOPE} ORDER BY q.last_seen_at DESC, q.delivery_id"  # noqa: S608
-    " LIMIT 2000",
-    _KEY[:2],
-)
-_WAITING: Final = Statement(
-    f"SELECT {_COLUMNS} FROM receiver_quarantine AS q WHERE {_SCOPE} AND q.discarded_at IS NULL AND NOT {IS_STORED}"  # noqa: S608
-    " ORDER BY q.last_seen_at DESC, q.delivery_id LIMIT %s",
-    (*_KEY[:2], "most"),
-)
-_READ: Final = Statement(
-    f"SELECT {_COLUMNS}, q.event FROM receiver_quarantine AS q WHERE {_SCOPE} AND q.delivery_id = %s",  # noqa: S608
-    _KEY,
-)
-_OPEN: Final = Statement(
-    f"SELECT COUNT(*) FROM receiver_quarantine AS q WHERE {_SCOPE} AND q.discarded_at IS NULL AND NOT {IS_STORED}",  # noqa: S608
-    _KEY[:2],
-)
-SCOPES: Final = Statement("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
-"""Find the receiver names and queues that have refused events."""
-OPEN_IDS: Final = Statement(
-    "SELECT q.delivery_id, q.reason, q.event_id, q.task_id, q.recorded_event_id FROM receiver_quarantine AS q"  # noqa: S608
-    f" WHERE {_SCOPE} AND q.discarded_at IS NULL AND NOT {IS_STORED} ORDER BY q.delivery_id",
-    _KEY[:2],
-)
+_LIST: Final = sql(f"SELECT {_COLUMNS} {_MINE} ORDER BY last_seen_at DESC, delivery_id LIMIT 2000")
+_WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} ORDER BY last_seen_at DESC, delivery_id LIMIT $most")
+_READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
+_OPEN: Final = sql(f"SELECT COUNT(*) {_WAITS}")
+_DISCARD: Final = sql(f"UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6)) {_ONE}")
+_ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
+SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
+OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
 """Find the ids of all events that wait for a person. There are about `MOST` at most."""
-_DISCARD: Final = Statement(
-    "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
-    " WHERE consumer_name = %s AND queue_id = %s AND delivery_id = %s",
-    _KEY,
-)
-_ACCEPTED: Final = Statement(
-    "UPDATE receiver_quarantine SET event_sha256 = %s WHERE consumer_name = %s AND queue_id = %s AND delivery_id = %s",
-    ("event_sha256", *_KEY),
-)
+_DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
+FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
 
 
 class QuarantineFull(Exception):
@@ -149,6 +120,7 @@ class Quarantine:
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str) -> None:
         self._lane = lane
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._fetch = Rows(lane, self._scope, CALL_S).fetch
 
     async def keep(self, refused: Refused, *, budget_s: float = CALL_S) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
@@ -157,7 +129,7 @@ class Quarantine:
         async def work(tx: Transaction) -> None:
             other = refused.event_id if refused.recorded_sha256 is not None else None, refused.recorded_sha256
             if refused.reason is Outcome.VERSION_CONFLICT:
-                row = await tx.fetch_one(_OTHER, {**self._scope, "task_id": refused.task_id})
+                row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
                 other = (None, None) if row is None else (row[0], row[1])
             said = {
                 "reason": refused.reason.value,
@@ -187,6 +159,10 @@ class Quarantine:
         """Return the entries that wait for a person, the last seen first."""
         return [_entry(row) for row in await self._fetch(_WAITING, most=most)]
 
+    async def discarded(self) -> set[str]:
+        """Return the ids of the events that a person has discarded. Without the table, there are none."""
+        return {event_id for (event_id,) in await if_migrated(self._fetch(_DISCARDED)) or ()}
+
     async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""
         rows = await self._fetch(_READ, delivery_id=delivery_id)
@@ -211,9 +187,6 @@ class Quarantine:
     async def _change(self, statement: Statement, **given: str) -> bool:
         done = await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
         return done.rowcount > 0
-
-    async def _fetch(self, statement: Statement, **given: str | int) -> list[tuple[Any, ...]]:
-        return await self._lane.read(lambda tx: tx.fetch(statement, {**self._scope, **given}), budget_s=CALL_S)
 
 
 def _entry(row: tuple[Any, ...]) -> Entry:

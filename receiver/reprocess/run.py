@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
-from orbit.mysql.statement import Statement
 from orbit.protocol.events.event import Event
 from receiver.handler import call_handler
-from receiver.inbox import state
+from receiver.inbox import event_sql, state
+from receiver.inbox.access import Rows
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.calls import Calls
 from receiver.reprocess.rules import Stored, to_call
@@ -43,27 +43,9 @@ _SUBJECTS: Final = 1000
 _BATCH_SIZE: Final = 4 * 1024 * 1024
 _PAGE: Final = 100
 _TRIES: Final = 12
+_READ_TRIES: Final = 30
 _LATE_COMMIT: Final = timedelta(minutes=10)
 """A row is visible at most so long after its `accepted_at`. A receiver gives a transaction 5 s."""
-
-_SCOPE: Final = ("consumer_name", "queue_id")
-_WHERE: Final = "WHERE consumer_name = %s AND queue_id = %s"
-# With a user's index on `accepted_at`, MySQL may otherwise sort the whole inbox for each page.
-_ROWS: Final = (
-    f"SELECT event_id, event, event_sha256, applied, accepted_at FROM receiver_inbox FORCE INDEX (PRIMARY) {_WHERE}"  # noqa: S608 - constants
-)
-_NEXT: Final = Statement(f"{_ROWS} AND event_id > %s ORDER BY event_id LIMIT {_PAGE}", (*_SCOPE, "after"))
-_THESE: Final = Statement(f"{_ROWS} AND event_id IN (%s)", (*_SCOPE, "event_ids"))
-_NOW: Final = Statement("SELECT UTC_TIMESTAMP(6)")
-# MySQL's JSON functions refuse numbers that a result may have. Members are sorted, so the event's own `key` is the
-# first in its text, and its `retry_of` and `task_id` are the last. Finding too much does no harm.
-_RELATED: Final = Statement(
-    f"SELECT event_id FROM receiver_inbox {_WHERE} AND accepted_at >= %s AND ("  # noqa: S608
-    """SUBSTRING_INDEX(SUBSTRING(event, LOCATE('"key":"', event) + 7, 256), '"', 1) IN (%s)"""
-    """ OR LEFT(SUBSTRING_INDEX(event, '"task_id":"', -1), 32) IN (%s)"""
-    """ OR LEFT(SUBSTRING_INDEX(event, '"retry_of":"', -1), 32) IN (%s))""",
-    (*_SCOPE, "since", "keys", "task_ids", "originals"),
-)
 
 
 class ReprocessRefused(Exception):
@@ -109,7 +91,7 @@ class Run:
         """Create the run unless it exists."""
 
         async def work(tx: Transaction) -> Position:
-            ((now,),) = await tx.fetch(_NOW)
+            ((now,),) = await tx.fetch(event_sql.NOW)
             self._since = now - _LATE_COMMIT
             value = msgspec.json.encode(Position(now)).decode()
             await state.setdefault(tx, self._scope, self._name, value)
@@ -119,15 +101,9 @@ class Run:
 
     async def read_inbox(self, begun: datetime, progress: Callable[[int], object]) -> None:
         """Fill the index."""
-        after = ""
-
-        async def page(tx: Transaction) -> list[Stored]:
-            return [_stored(*row) for row in await tx.fetch(_NEXT, {**self._scope, "after": after})]
-
-        while rows := await self._again(partial(self._lane.read, page, budget_s=BUDGET_S)):
-            for one in rows:
+        async for rows in Rows(self._lane, self._scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE):
+            for one in (_stored(*row) for row in rows):
                 self._index.add(one.event, due=one.accepted_at <= begun)
-            after = rows[-1].event.event_id
             progress(len(rows))
 
     async def step(self) -> Position:
@@ -175,7 +151,7 @@ class Run:
         # As the statement cuts them out: escaped, and up to the first quote.
         keys = [msgspec.json.encode(event.key or event.task_id).decode().split('"')[1] for event in called]
         related = await tx.fetch(
-            _RELATED, {**self._scope, "since": self._since, "keys": keys, "task_ids": tasks, "originals": tasks}
+            event_sql.RELATED, {**self._scope, "since": self._since, "keys": keys, "task_ids": tasks}
         )
         if new := self._index.unknown(event_id for (event_id,) in related):
             for one in (await self._read(tx, new)).values():
@@ -183,7 +159,7 @@ class Run:
             raise _Overtaken
 
     async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, Stored]:
-        rows = await tx.fetch(_THESE, {**self._scope, "event_ids": event_ids}) if event_ids else []
+        rows = await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}) if event_ids else []
         return {row[0]: _stored(*row) for row in rows}
 
     async def _lock(self, tx: Transaction) -> Position:

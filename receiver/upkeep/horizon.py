@@ -6,16 +6,13 @@ import asyncio
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec import UNSET
-
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
+from receiver.backlog import delivery_pages
 from receiver.upkeep.prune import PruneRefused
 
 if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
-
-PAGE: Final = 200
 
 MARGIN: Final = timedelta(hours=1)
 """The clocks of the two databases may differ by so much."""
@@ -67,14 +64,7 @@ async def _of_one(client: OrbitClient, subscription_id: str) -> Horizon:
 
 async def _all(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
     """Read all deliveries in this state. The subscription's window limits their number."""
-    found: list[DeliveryRecord] = []
-    after: str | None = None
-    while True:
-        page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE)
-        found += page.deliveries
-        if page.next is UNSET:
-            return found
-        after = page.next
+    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
 
 
 def _first(deliveries: list[DeliveryRecord]) -> datetime | None:

@@ -100,8 +100,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
     first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
     """
     # The wait for the lock can be longer than a connection is used otherwise, and the lock belongs to the connection.
-    lane = Lane(dsn, _TIMES, name="receiver-migrate", hosts=Hosts(dsn.hosts, longest_use_s=math.inf))
-    try:
+    async with Lane(dsn, _TIMES, name="receiver-migrate", hosts=Hosts(dsn.hosts, longest_use_s=math.inf)) as lane:
         done: list[Step] = []
         while True:
             version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
@@ -112,8 +111,6 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
                 raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
             await define(lane, left[0].statement, budget_s=CALL_S)
             done.append(left[0])
-    finally:
-        await lane.close()
 
 
 async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:

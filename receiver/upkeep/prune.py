@@ -13,26 +13,26 @@ from __future__ import annotations
 import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
-from receiver.inbox import state
+from receiver.inbox import event_sql, state, view_sql
+from receiver.inbox.access import Rows, again
 from receiver.inbox.body import Body, body_of, without_result
-from receiver.inbox.statements import IS_STORED
+from receiver.inbox.look import SIZES
+from receiver.quarantine import rows as quarantine
 from receiver.upkeep.pruned import note_pruned
 from receiver.upkeep.removal import OldEvent, OldView, removable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
     from datetime import datetime, timedelta
-    from types import TracebackType
     from typing import Self
 
     from orbit.mysql.dsn import DSN
@@ -47,68 +47,7 @@ _TIMES: Final = LaneTimes(statement_s=60.0)
 _TRIES: Final = 10
 _PAUSE_S: Final = 1.0
 
-_SCOPE: Final = ("consumer_name", "queue_id")
-_WHERE: Final = " WHERE consumer_name = %s AND queue_id = %s"
 _LOCK: Final = Statement("SELECT GET_LOCK(CONCAT('receiver-prune-', LEFT(SHA2(DATABASE(), 256), 32)), 0)")
-_BEFORE: Final = Statement("SELECT UTC_TIMESTAMP(6) - INTERVAL %s SECOND", ("seconds",))
-
-
-def _page(due: str) -> Statement:
-    """Read a page of keys. Of events that are not due, only the time is read, and not the text."""
-    return Statement(
-        f"SELECT event_id, IF(accepted_at < %s AND {due}, LENGTH(event), NULL) FROM receiver_inbox{_WHERE}"  # noqa: S608 - constants
-        f" AND event_id > %s ORDER BY event_id LIMIT {PAGE}",
-        ("before", *_SCOPE, "after"),
-    )
-
-
-_ANY: Final = Statement(f"SELECT EXISTS (SELECT 1 FROM receiver_inbox{_WHERE})", _SCOPE)  # noqa: S608
-_WITH_RESULT: Final = _page("INSTR(event, '\"result\":') > 0")
-_OLD: Final = _page("TRUE")
-_READ: Final = Statement(
-    f"SELECT event_id, event, event_sha256 FROM receiver_inbox{_WHERE} AND event_id IN (%s)",  # noqa: S608
-    (*_SCOPE, "event_ids"),
-)
-_SHORTEN: Final = Statement(
-    f"UPDATE receiver_inbox SET event = %s{_WHERE} AND event_id = %s AND event_sha256 = %s",  # noqa: S608
-    ("event", *_SCOPE, "event_id", "event_sha256"),
-)
-_LOCK_EVENTS: Final = Statement(
-    f"SELECT event_id, event, applied FROM receiver_inbox{_WHERE} AND event_id IN (%s) ORDER BY event_id FOR UPDATE",  # noqa: S608
-    (*_SCOPE, "event_ids"),
-)
-_LOCK_VIEWS: Final = Statement(
-    f"SELECT task_id, last_event_id, applied_events, updated_at < %s FROM receiver_task_views{_WHERE}"  # noqa: S608
-    " AND task_id IN (%s) ORDER BY task_id FOR UPDATE",
-    ("before", *_SCOPE, "task_ids"),
-)
-_REMOVE_EVENTS: Final = Statement(
-    f"DELETE FROM receiver_inbox{_WHERE} AND event_id IN (%s)",  # noqa: S608
-    (*_SCOPE, "event_ids"),
-)
-_REMOVE_VIEWS: Final = Statement(
-    f"DELETE FROM receiver_task_views{_WHERE} AND task_id IN (%s)",  # noqa: S608
-    (*_SCOPE, "task_ids"),
-)
-_COUNT: Final = Statement(
-    f"UPDATE receiver_task_views SET applied_events = %s{_WHERE} AND task_id = %s",  # noqa: S608
-    ("applied_events", *_SCOPE, "task_id"),
-)
-
-
-_QUARANTINE: Final = Statement(
-    "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
-    " AND TABLE_NAME = 'receiver_quarantine'"
-)
-_REFUSED: Final = Statement(
-    f"SELECT event_id, recorded_event_id, task_id FROM receiver_quarantine AS q{_WHERE}"  # noqa: S608
-    f" AND discarded_at IS NULL AND NOT {IS_STORED}",
-    _SCOPE,
-)
-_FORGET_REFUSED: Final = Statement(
-    f"DELETE FROM receiver_quarantine{_WHERE} AND event_id IN (%s) AND discarded_at IS NULL",  # noqa: S608
-    (*_SCOPE, "event_ids"),
-)
 
 
 class PruneRefused(Exception):
@@ -157,33 +96,30 @@ class Pruner:
         self._state = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._rows = Rows(self._lane, self._scope, _TIMES.statement_s, _TRIES)
         self._progress = progress
-        self._quarantine = 0  # an older receiver has no table for refused events
+        self._quarantine = False  # an older receiver has no table for refused events
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await asyncio.gather(self._lane.close(), self._state.close())
 
     async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the time so long ago by the clock of the database, but not after `horizon`. Both are in UTC."""
-        given = {"seconds": int(older_than.total_seconds())}
-        ((before,),) = await self._lane.read(lambda tx: tx.fetch(_BEFORE, given), budget_s=_TIMES.statement_s)
-        found: datetime = before
+        ((now,),) = await self._rows.fetch(event_sql.NOW)
+        found: datetime = now - older_than
         return found if horizon is None else min(found, horizon.replace(tzinfo=None))
 
     async def has_events(self) -> bool:
         """Return whether the database has any events of this consumer and queue."""
-        ((found,),) = await self._again(partial(self._fetch, _ANY))
-        return bool(found)
+        return bool(await self._rows.fetch(event_sql.ANY))
 
     async def results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> Pruned:
         """Remove the results of events that were stored before this time, except some events."""
         pruned = Pruned()
-        async for event_ids in self._batches(_WITH_RESULT, before, without):
+        async for event_ids in self._batches(before, without, every=False):
             work = partial(self._shorten, event_ids=event_ids, dry_run=dry_run)
             pruned = pruned.plus(await self._run(work, dry_run=dry_run))
         return pruned
@@ -191,12 +127,12 @@ class Pruner:
     async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> Pruned:
         done = Pruned()
         writes: list[Asked] = []
-        for event_id, text, sha256 in await tx.fetch(_READ, {**self._scope, "event_ids": event_ids}):
+        for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
             # A text that was changed stays as it is, so that `receiver verify` still finds it.
             shorter = without_result(text) if body_of(text, sha256) is Body.WHOLE else None
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
-                writes.append((_SHORTEN, {**key, "event": shorter}))
+                writes.append((event_sql.SHORTEN, {**key, "event": shorter}))
                 done = done.plus(Pruned(1, len(text.encode()) - len(shorter.encode())))
         if writes and not dry_run:
             await tx.together(*writes)
@@ -211,11 +147,11 @@ class Pruner:
         events that were stored later go with their task. Otherwise, they would seem to wait, and could be stored twice.
         """
         pruned = Pruned()
-        ((self._quarantine,),) = await self._again(partial(self._fetch, _QUARANTINE))
-        self._has_state = await self._again(partial(state.usable, self._state)) is None
+        self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
+        self._has_state = await again(partial(state.usable, self._state), _TRIES) is None
         while True:
             found = Pruned()
-            async for event_ids in self._batches(_OLD, before, ()):
+            async for event_ids in self._batches(before, (), every=True):
                 work = partial(self._remove, event_ids=event_ids, before=before, dry_run=dry_run)
                 found = found.plus(await self._run(work, dry_run=dry_run))
             pruned = pruned.plus(found)
@@ -223,11 +159,11 @@ class Pruner:
                 return pruned
 
     async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> Pruned:
-        refused = await tx.fetch(_REFUSED, self._scope) if self._quarantine else []
-        contested = {one for row in refused for one in row}
+        refused = await tx.fetch(quarantine.OPEN_IDS, self._scope) if self._quarantine else []
+        contested = {one for row in refused for one in row[2:]}
         events = []
         times: dict[str, datetime] = {}
-        for event_id, text, applied in await tx.fetch(_LOCK_EVENTS, {**self._scope, "event_ids": event_ids}):
+        for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**self._scope, "event_ids": event_ids}):
             try:
                 said = _task_of.decode(text)
                 event = OldEvent(event_id, said.task_id, bool(applied))
@@ -239,7 +175,7 @@ class Pruner:
         if not events:
             return Pruned()
         task_ids = sorted({event.task_id for event in events})
-        rows = await tx.fetch(_LOCK_VIEWS, {**self._scope, "before": before, "task_ids": task_ids})
+        rows = await tx.fetch(view_sql.LOCK_OLD, {**self._scope, "before": before, "task_ids": task_ids})
         removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
         if not dry_run:
             if removal.events and self._has_state:
@@ -247,20 +183,18 @@ class Pruner:
                 note = partial(note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
                 await self._state.run(note, budget_s=_TIMES.statement_s)
             for task_id, count in removal.counts.items():
-                await tx.execute(_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
+                await tx.execute(view_sql.SET_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
             if removal.events:
-                await tx.execute(_REMOVE_EVENTS, {**self._scope, "event_ids": removal.events})
+                await tx.execute(event_sql.REMOVE, {**self._scope, "event_ids": removal.events})
                 if self._quarantine:
-                    await tx.execute(_FORGET_REFUSED, {**self._scope, "event_ids": removal.events})
+                    await tx.execute(quarantine.FORGET, {**self._scope, "ids": removal.events})
             if removal.views:
-                await tx.execute(_REMOVE_VIEWS, {**self._scope, "task_ids": removal.views})
+                await tx.execute(view_sql.REMOVE, {**self._scope, "task_ids": removal.views})
         return Pruned(len(removal.events), 0, len(removal.views))
 
-    async def _batches(self, page: Statement, before: datetime, without: Collection[str]) -> AsyncIterator[list[str]]:
+    async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
         """Find events that are due, in groups for one transaction each."""
-        after: str | None = ""
-        while after is not None:
-            rows = await self._again(partial(self._fetch, page, before=before, after=after))
+        async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
             batch: list[str] = []
             size_bytes = 0
             for event_id, length in rows:
@@ -274,11 +208,6 @@ class Pruner:
             if batch:
                 yield batch
             self._progress(len(rows))
-            after = rows[-1][0] if len(rows) == PAGE else None
-
-    async def _fetch(self, statement: Statement, **given: str | datetime) -> list[tuple[Any, ...]]:
-        values = {name: value for name, value in {**self._scope, **given}.items() if name in statement.names}
-        return await self._lane.read(lambda tx: tx.fetch(statement, values), budget_s=_TIMES.statement_s)
 
     async def _run(self, work: Callable[[Transaction], Awaitable[Pruned]], *, dry_run: bool) -> Pruned:
         async def locked(tx: Transaction) -> Pruned:
@@ -288,17 +217,6 @@ class Pruner:
 
         begun = time.monotonic()
         begin = self._lane.read if dry_run else self._lane.run
-        done: Pruned = await self._again(lambda: begin(locked, budget_s=_TIMES.statement_s))
+        done: Pruned = await again(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
         await asyncio.sleep(min(time.monotonic() - begun, _PAUSE_S))
         return done
-
-    async def _again(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Try again if the failure can pass, for example because a receiver had locked a row."""
-        for _ in range(_TRIES - 1):
-            try:
-                return await call()
-            except NotCommitted as error:
-                if not error.kind.passes:
-                    raise
-            await asyncio.sleep(_PAUSE_S)
-        return await call()

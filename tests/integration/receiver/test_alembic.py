@@ -66,3 +66,10 @@ async def test_tables_from_the_metadata_are_those_of_init(way, project, receiver
     assert [receiver.sql(f"SHOW CREATE TABLE {name}") for name in names] == of_init
     answers = await ran("doctor", "migrate --check", variables=variables)
     assert [answer.code for answer in answers] == [0, 0], answers
+
+
+async def test_a_revision_brings_the_indexes_to_tables_of_an_earlier_release(project, receiver):
+    of_init = receiver.sql("SHOW CREATE TABLE receiver_inbox")
+    receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    autogenerate(project(WITH_METADATA))
+    assert receiver.sql("SHOW CREATE TABLE receiver_inbox") == of_init

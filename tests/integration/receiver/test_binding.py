@@ -128,6 +128,20 @@ async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, ap
     ]
 
 
+@pytest.mark.long
+async def test_a_start_waits_for_a_first_binding_whose_commit_hangs(variables, receiver, api):
+    with admin_cursor(receiver.dsns.admin) as first:
+        first.execute("BEGIN")
+        row = (*load_consume(variables).scope.values(), "a" * 32)
+        first.execute("INSERT INTO receiver_state VALUES (%s, %s, 'database_id', %s, NOW())", row)
+        async with ReceiverProcess("consume", variables=variables) as process:
+            await process.logged(lambda line: line.get("errno") == 1205)
+            first.execute("COMMIT")
+            await process.logged(message("consuming"))
+    bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
+    assert bound["database_id"] == "a" * 32
+
+
 async def test_a_running_receiver_pauses_while_it_reaches_another_database(variables, receiver, api):
     swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
     async with ReceiverProcess("consume", variables=variables) as process:

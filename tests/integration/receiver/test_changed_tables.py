@@ -56,7 +56,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
     run = receiver.dsns.run
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
-        receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_time (accepted_at)")
+        receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
         receiver.sql(f"REVOKE INSERT ON `{run.database}`.* FROM %s@'%%'", run.user)
         await cancelled_task(api)
         await process.logged(lambda line: line.get("paused") is True)
@@ -71,7 +71,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
         (warning,) = await process.logged(message("tables were changed"))
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
-    assert warning["found"] == "added column receiver_inbox.dba_note; added index receiver_inbox.by_time"
+    assert warning["found"] == "added column receiver_inbox.dba_note; added index receiver_inbox.by_date"
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskSt
 from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
-from receiver.inbox.look import KEY_INDEX, KEYED
+from receiver.inbox.event_sql import KEY_INDEX, KEYED
 from receiver.settings import load_consume
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.page.test_views import Scene

@@ -60,7 +60,7 @@ async def test_what_init_made_is_accepted_with_the_run_time_account(receiver: Be
             "ALTER TABLE receiver_inbox ADD note INT NOT NULL",
             "receiver_inbox.note is an added column without a default, needed: a default, or NULL allowed",
         ),
-        ("ALTER TABLE receiver_inbox ENGINE = MyISAM", "receiver_inbox engine is MyISAM, needed: InnoDB"),
+        ("ALTER TABLE receiver_task_views ENGINE = MyISAM", "receiver_task_views engine is MyISAM, needed: InnoDB"),
     ],
 )
 async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_outage(
@@ -82,7 +82,7 @@ async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(r
 
 
 async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiver: Bench) -> None:
-    receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_time (accepted_at)")
+    receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
     receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
     await check_again(receiver.lane())
     await receiver.store().rehearse()
@@ -91,7 +91,7 @@ async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiv
     (line,) = logs
     assert (line["log_level"], line["found"]) == (
         "warning",
-        "added column receiver_inbox.dba_note; added index receiver_inbox.by_time; added trigger receiver_inbox.watch",
+        "added column receiver_inbox.dba_note; added index receiver_inbox.by_date; added trigger receiver_inbox.watch",
     )
 
 

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from unittest.mock import ANY
 
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.commands.doctor import diagnose
+from receiver.inbox.store import Store
+from receiver.settings import load
+from receiver.testing import make_event
 from tests.support.receiver.process import ReceiverProcess, cancelled_task
 
 if TYPE_CHECKING:
@@ -18,7 +22,10 @@ async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
     return [(one.state.value, one.check, one.detail or "") async for one in diagnose(variables)]
 
 
-async def test_a_receiver_that_can_start_has_no_problems(variables: dict[str, str]) -> None:
+async def test_a_receiver_that_can_start_has_no_problems(receiver: Bench, variables: dict[str, str]) -> None:
+    assert ("warning", "COMMIT", ANY) in await found(variables)
+    scope = load(variables).scope
+    await Store(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
     async with ReceiverProcess("doctor", variables=variables) as process:
         code, out = await process.ended()
     names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "binding")
@@ -36,7 +43,7 @@ async def test_several_problems_are_found_at_once(receiver: Bench, variables: di
         ("failed", "subscription"),
         ("failed", "server and tables"),
         ("failed", "storing an event"),
-        ("ok", "COMMIT"),
+        ("warning", "COMMIT"),
     ]
     assert problems[2][2] == "receiver_inbox unique key is (event_sha256), needed: none such"
     assert "errno=1142" in problems[3][2]
@@ -47,7 +54,7 @@ async def test_several_problems_are_found_at_once(receiver: Bench, variables: di
     assert [(state, check) for state, check, _ in others] == [
         ("failed", "server and tables"),
         ("failed", "storing an event"),
-        ("ok", "COMMIT"),
+        ("warning", "COMMIT"),
     ]
 
 
@@ -64,7 +71,7 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     run = receiver.dsns.run
     role = f"{run.user}role"
     await api.http.post(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}/pause")
-    receiver.sql("ALTER TABLE receiver_inbox ADD KEY by_time (accepted_at)")
+    receiver.sql("ALTER TABLE receiver_inbox ADD KEY by_date (accepted_at)")
     receiver.sql("CREATE TABLE old_orders (id INT) ENGINE = MyISAM")
     variables["RECEIVER_HANDLER"] = "tests.support.receiver.business:on_result"
     receiver.sql(f"CREATE ROLE `{role}`")
@@ -77,8 +84,9 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     finally:
         receiver.sql(f"DROP ROLE `{role}`")
     assert warnings == [
-        ("subscription", "it is paused, so no events are delivered"),
-        ("server and tables", "added index receiver_inbox.by_time"),
+        ("subscription", "The subscription is paused"),
+        ("COMMIT", ANY),
+        ("server and tables", "added index receiver_inbox.by_date"),
         ("server and tables", "the account may also DELETE, DROP"),
         ("your function", f"MySQL cannot roll back changes of {run.database}.old_orders"),
     ]

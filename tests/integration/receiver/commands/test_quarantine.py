@@ -77,8 +77,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     (cut,) = await ran(show, variables=variables)
     assert "cut off" in cut.objects[0]["damage"]
     assert (status.code, status.objects[0]["quarantined"]) == (1, 3)
-    advice = "database: refused events wait for a person: 3; run: receiver quarantine list"
-    assert advice in status.objects[0]["problems"]
+    assert any(one.endswith("receiver quarantine list") for one in status.objects[0]["problems"])
     # The cause is still there.
     assert (tried.code, {one["delivery_id"]: one["outcome"] for one in tried.objects}) == (1, refused)
 

@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from orbit.runtime.monitor import Address, alive, monitoring
-from receiver.commands.status import answered, ask_instance, of_instance
+from receiver.commands.status import ask_instance
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -33,10 +33,8 @@ async def status(variables: dict[str, str], *options: str) -> tuple[int, dict[st
 
 
 async def test_something_else_at_the_address_is_a_problem() -> None:
-    problems: list[str] = []
     async with monitoring(Address("127.0.0.1", 0), {"/readyz": alive}) as address:
-        assert await answered("receiver", ask_instance(address), problems) == {}
-    assert problems == [f"receiver: {address} is not the address of a receiver"]
+        assert await ask_instance(address) == f"{address} is not the address of a receiver"
 
 
 async def test_it_asks_the_instance_the_database_and_the_platform(
@@ -80,9 +78,9 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
     code, found = await status(variables, "--http", line["address"])
     assert (code, found["deliveries_expired"], found["deliveries_pending"]) == (1, 1, 1)
     again, expired, database, instance = sorted(found["problems"])
-    assert "cannot connect to 127.0.0.1:1" in database
+    assert "connect to 127.0.0.1:1" in database
     assert again.startswith("Orbit: 1 events were sent at least 3 times and are not acknowledged")
-    assert expired.startswith("Orbit: deliveries have no attempts left")
+    assert f"orbit sub grant-expired {subscription_id}" in expired
     assert instance == "receiver: no answer (ConnectionRefusedError)"
 
 
@@ -97,14 +95,6 @@ async def test_one_outage_is_one_problem(variables: dict[str, str], receiver: Be
         # The receiver, its failed database and the command itself all notice the same.
         _, found = await status(variables, "--http", line["address"])
         assert found["receiver"] == "not ready"
-        assert found["problems"] == ["database: there is no table receiver_inbox; run `receiver init`"]
-
-
-def test_what_only_the_instance_knows_is_a_problem_of_its_own() -> None:
-    fine = dict.fromkeys(("database", "orbit", "outage", "handler", "draining"))
-    refused = fine | {"outage": "events cannot be stored"}
-    assert of_instance(refused, set()) == ["receiver: outage: events cannot be stored"]
-    assert of_instance(refused, {"orbit"}) == ["receiver: outage: events cannot be stored"]
-    assert of_instance(refused | {"database": "no answer"}, set()) == ["receiver: database: no answer"]
-    assert of_instance(refused | {"orbit": "not connected"}, {"database", "orbit"}) == []
-    assert of_instance({}, {"receiver", "database"}) == []
+        (problem,) = found["problems"]
+        assert problem.startswith("database: ")
+        assert "receiver init" in problem

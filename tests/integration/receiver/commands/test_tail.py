@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from receiver.commands import tail
 from receiver.commands.tail import Tail
-from receiver.inbox.look import INDEX, Look
+from receiver.inbox.event_sql import INDEX
+from receiver.inbox.look import Look
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
@@ -48,6 +49,7 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
 
 
 async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
+    receiver.sql("DROP INDEX by_time ON receiver_inbox")
     receiver.sql(INDEX)
     await receiver.store().apply(an_event(1))
     look = Look(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)

@@ -23,7 +23,8 @@ from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
-from receiver.inbox.look import INDEX, OLDER, STORED, Look, Tables
+from receiver.inbox.event_sql import OLDER, STORED
+from receiver.inbox.look import Look, Tables
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.monitor import Monitor
@@ -150,7 +151,6 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
     scene: Scene, chromium: Browser, receiver: Bench
 ) -> None:
     scene.busy(900, 3)
-    receiver.sql(INDEX)
     succeeded = likely_id(0)
     async with scene.served() as url, watched(chromium) as browser:
         seen = []
@@ -358,7 +358,6 @@ async def test_a_period_that_was_counted_early_is_counted_again(
     monkeypatch.setattr(Look, "tables", at_next_visit)
     for name, seconds in (("RECOUNT_S", 0), ("DATABASE_EVERY_S", 0), ("COUNTING_S", 30)):
         monkeypatch.setattr(f"receiver.page.facts.{name}", seconds)
-    receiver.sql(INDEX)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for count in (7, 60):
             receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
@@ -374,7 +373,6 @@ async def test_other_machines_need_a_token() -> None:
 
 @pytest.mark.parametrize("statement", [OLDER, STORED], ids=["list", "count"])
 def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
-    receiver.sql(INDEX)
     receiver.sql(
         "INSERT INTO receiver_inbox WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 1000)"
         " SELECT %s, %s, LPAD(i, 32, '0'), '{}', '', 1, DATE '2026-01-31' + INTERVAL i HOUR FROM n",

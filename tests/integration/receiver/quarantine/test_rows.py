@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from receiver.inbox import view_sql
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
@@ -101,11 +102,11 @@ async def test_when_it_is_full_a_finished_row_is_used_again_and_open_ones_stay(
 async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> None:
     await opened(receiver).keep(conflict(1))
     scope = {"consumer_name": NAME, "queue_id": QUEUE}
-    given: dict[str, Any] = {**scope, "delivery_id": "d", "event_sha256": "", "task_id": "t", "new_id": "n"}
+    given: dict[str, Any] = {**scope, "delivery_id": "d", "event_sha256": "", "task_ids": ["t"], "new_id": "n"}
     given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256"), "")
     for statement in (
-        rows._AGAIN, rows._COUNT, rows._FINISHED, rows._REUSE, rows._OTHER, rows._LIST, rows._READ, rows._OPEN,
-        rows._DISCARD, rows._ACCEPTED,
+        rows._AGAIN, rows._COUNT, rows._FINISHED, rows._REUSE, rows._LIST, rows._READ, rows._OPEN,
+        rows._DISCARD, rows._ACCEPTED, view_sql.LAST_EVENTS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")

@@ -15,6 +15,7 @@ from receiver.checks.examine import examine
 from receiver.checks.reading import Reader
 from receiver.checks.rebuild import rebuild
 from receiver.checks.rules import Scope
+from receiver.inbox import event_sql
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, EventConflict
 from receiver.quarantine.refusal import Refused
@@ -260,9 +261,10 @@ async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
     given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "before": LATER, "after": "0" * 32}
     ids = [f"{number:032X}" for number in range(1000, 1100)]
     given |= {"event_ids": ids, "task_ids": ids, "event_id": ids[0], "event": "", "event_sha256": ""}
+    given |= {"all": False, "most": module.PAGE}
     for statement, most in (
-        (module._WITH_RESULT, None), (module._OLD, None), (module._READ, 100), (module._SHORTEN, 1),
-        (module._LOCK_EVENTS, 100), (module._REMOVE_EVENTS, 100),
+        (event_sql.DUE_PAGE, None), (event_sql.READ, 100), (event_sql.SHORTEN, 1),
+        (event_sql.LOCK, 100), (event_sql.REMOVE, 100),
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         (plan,) = receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")

@@ -1,4 +1,4 @@
-"""Decide what is wrong with a receiver, the worst first, and what to do about it. No I/O."""
+"""What is wrong with a receiver, and what to do about it: for `status`, `doctor` and the page. No I/O."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
+from receiver.backlog import AGAIN
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -19,16 +20,23 @@ BEHIND_S: Final = 300.0
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
 
+NO_QUARANTINE: Final = Problem(
+    source="database",
+    title="There is no quarantine, so refused events are only logged",
+    advice="To create it, run:",
+    command="receiver migrate",
+)
 
-def causes(checks: Mapping[str, str | None]) -> dict[str, str]:
-    """Return the checks of /readyz that have failed, without those that only follow from another one.
 
-    If the database does not answer, it is clear that no events can be stored. This would look like a second problem.
-    """
-    failed = {name: problem for name, problem in checks.items() if problem is not None}
-    if "database" in failed:
-        failed.pop("outage", None)
-    return failed
+def paused(subscription_id: str) -> Problem:
+    """Return the problem of a paused subscription."""
+    return Problem(
+        source="Orbit",
+        title="The subscription is paused",
+        advice="Orbit sends no events, but keeps them. To continue:",
+        command=f"orbit sub resume {subscription_id}",
+        section="OrbitDeliveriesWait",
+    )
 
 
 def problems(
@@ -42,7 +50,7 @@ def problems(
     only_failed: bool = False,
     missing: int | None = None,
 ) -> list[Problem]:
-    """Return the problems.
+    """Return the problems, the worst first. One cause is one problem.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
     events wait in the quarantine, or None if there is none. With `only_failed`, they are there because of the handler.
@@ -53,11 +61,12 @@ def problems(
         failed, refused = max(failed, quarantined), 0
     found = [
         *_now(checks, database),
-        *_events(tally, failed, refused, kept=quarantined is not None, every=checks["handler"] is not None),
+        *_events(tally, failed, refused, kept=quarantined is not None, every=checks.get("handler") is not None),
     ]
     if missing:
         found.append(
             Problem(
+                source="database",
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
                 " because it is called again. Then run:",
@@ -67,30 +76,33 @@ def problems(
             )
         )
     if isinstance(backlog, str):
-        if checks["orbit"] is None:
+        if checks.get("orbit") is None:
             found.append(
                 Problem(
+                    source="Orbit",
                     title="Orbit does not say what is waiting",
-                    advice=f"{_sentence(backlog)} So this page does not know how many events wait.",
+                    advice=f"{_sentence(backlog)} So it is not known how many events wait.",
                 )
             )
     else:
-        found += _waiting(backlog, subscription_id)
+        found += _waiting(backlog, subscription_id, quarantined or failed + refused)
     return sorted(found, key=lambda one: not one.urgent)
 
 
 def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
-    failed = causes({**checks, "database": database or checks["database"]})
+    failed = {name: text for name, text in checks.items() if text} | ({"database": database} if database else {})
     if "database" in failed:
         yield Problem(
+            source="database",
             title="The database does not answer",
             advice=f"{_sentence(failed['database'])} Repair the database. Then the receiver continues by itself, within"
             " 30 s. Until then Orbit keeps the events.",
             section="ReceiverCannotStore",
             urgent=True,
         )
-    if "outage" in failed:
+    elif "outage" in failed:
         yield Problem(
+            source="receiver: outage",
             title="Events cannot be stored",
             advice="The database can be read, but refuses the events, or confirms no COMMIT. The receiver's log has the"
             " reason. It takes no events, and tests every 1 to 30 s if it can go on.",
@@ -99,6 +111,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
     if "handler" in failed:
         yield Problem(
+            source="receiver: handler",
             title="Your handler fails for every event",
             advice=f"{_sentence(failed['handler'])} {_REPAIR} Until then Orbit keeps the events, and their"
             " attempts are saved.",
@@ -108,6 +121,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
     if "orbit" in failed:
         yield Problem(
+            source="receiver: orbit",
             title="There is no connection to Orbit",
             advice="The receiver tries again by itself. The lines with “reconnecting” in its log have the reason. Check"
             " that Orbit runs, and the proxy in front of it. No event is lost: Orbit keeps them.",
@@ -116,6 +130,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
     if "draining" in failed:
         yield Problem(
+            source="receiver: draining",
             title="The receiver is stopping",
             advice="It got a signal and finishes its running transactions. If nobody knows why, find out who sent it.",
         )
@@ -134,11 +149,12 @@ def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool)
         )
     if refused and kept:
         yield Problem(
+            source="database",
             title="A refused event waits for a person"
             if refused == 1
             else f"{refused:,} refused events wait for a person",
             advice="They conflict with stored events, are not valid, or your handler fails for them. Decide"
-            " about each. The list has the reasons.",
+            " about each. The list has the reasons:",
             command="receiver quarantine list",
             section="ReceiverQuarantineOpen",
             urgent=True,
@@ -162,10 +178,23 @@ def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool)
         )
 
 
-def _waiting(backlog: Backlog, subscription_id: str) -> Iterator[Problem]:
+def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[Problem]:
+    if refused >= backlog.window > backlog.expired:
+        yield Problem(
+            source="Orbit",
+            title=f"Refused events can fill the subscription's window of {backlog.window}",
+            advice="Then no other events are sent until some of them are stored.",
+        )
+    if len(backlog.again) > refused:
+        yield Problem(
+            source="Orbit",
+            title=f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
+            advice=f"The receiver's log has the reasons, for example for event {backlog.again[0]}.",
+        )
     if expired := backlog.expired:
         full = expired >= backlog.window
         yield Problem(
+            source="Orbit",
             title="Orbit has given up an event" if expired == 1 else f"Orbit has given up {expired} events",
             advice="They were not stored in any of their attempts."
             + (" No other events are sent, because these take all places." if full else "")
@@ -176,14 +205,10 @@ def _waiting(backlog: Backlog, subscription_id: str) -> Iterator[Problem]:
             urgent=True,
         )
     if not backlog.enabled:
-        yield Problem(
-            title="The subscription is paused",
-            advice="Orbit sends no events, but keeps them. To continue:",
-            command=f"orbit sub resume {subscription_id}",
-            section="OrbitDeliveriesWait",
-        )
+        yield paused(subscription_id)
     elif backlog.behind_s > BEHIND_S:
         yield Problem(
+            source="Orbit",
             title=f"The oldest waiting event is {span(backlog.behind_s)} old",
             advice="If the receiver stores events all the time, it is too slow. Start another one with the same"
             " settings.",

@@ -1,4 +1,4 @@
-"""What the page calls a problem."""
+"""What `status` and the page call a problem."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from orbit.sdk import DeliveryState
 from receiver.backlog import Backlog
 from receiver.inbox.outcome import Outcome
-from receiver.page.problems import problems
+from receiver.problems import problems
 from receiver.tally import Tally
 from tests.support.checkout import ROOT
 
@@ -47,6 +47,12 @@ def test_the_quarantine_knows_better_which_events_wait() -> None:
     (found,) = problems(FINE, None, IDLE, tally, ID, quarantined=2)
     assert found.title == "2 refused events wait for a person"
     assert f"\n### {found.section}\n" in (ROOT / "docs/operations.md").read_text()
+
+
+def test_repeated_deliveries_are_a_problem_unless_refused_events_explain_them() -> None:
+    repeated = IDLE._replace(again=[ID])
+    for quarantined, sources in ((0, ["Orbit"]), (1, ["database"]), (IDLE.window, ["database", "Orbit"])):
+        assert [one.source for one in problems({}, None, repeated, Tally(), ID, quarantined=quarantined)] == sources
 
 
 def test_one_cause_is_one_problem() -> None:

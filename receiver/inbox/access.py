@@ -1,0 +1,77 @@
+"""How everything but the store's transaction uses the tables: write a statement, read, page, and try again."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted
+from orbit.mysql.statement import Parameter, Statement
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+
+T = TypeVar("T")
+
+_PARAMETER: Final = re.compile(r"\$(\w+)")
+
+
+def sql(text: str) -> Statement:
+    """Return a statement whose parameters are written as `$name`. `$scope` selects the rows of one receiver."""
+    text = text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id")
+    return Statement(_PARAMETER.sub("%s", text), tuple(_PARAMETER.findall(text)))
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """Reads the rows of one consumer and queue. Raises NotCommitted after `tries`. Safe to cancel."""
+
+    lane: Lane | LanePool
+    scope: Mapping[str, str]
+    budget_s: float
+    tries: int = 1
+
+    async def fetch(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
+        """Run one SELECT. An empty list of ids finds nothing."""
+        if [] in given.values():
+            return []
+        values = {name: value for name, value in self.scope.items() if name in statement.names} | given
+        read = partial(self.lane.read, lambda tx: tx.fetch(statement, values), budget_s=self.budget_s)
+        return await again(read, self.tries)
+
+    async def pages(self, statement: Statement, most: int, **given: Parameter) -> AsyncIterator[list[tuple[Any, ...]]]:
+        """Run a SELECT with `$after` and `$most`, ordered by its first column, until it has no more rows."""
+        after = ""
+        while rows := await self.fetch(statement, after=after, most=most, **given):
+            yield rows
+            if len(rows) < most:
+                return
+            after = rows[-1][0]
+
+
+async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False) -> T:
+    """Repeat a call whose failure can pass. After an unconfirmed COMMIT, only if it is `idempotent`."""
+    for _ in range(tries - 1):
+        try:
+            return await call()
+        except (NotCommitted, CommitUnconfirmed) as error:
+            if not (idempotent if isinstance(error, CommitUnconfirmed) else error.kind.passes):
+                raise
+        await asyncio.sleep(pause_s)
+    return await call()
+
+
+async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
+    """Return None if a table of `receiver migrate` does not exist, `or_denied` to the account."""
+    try:
+        return await reading
+    except NotCommitted as error:
+        if error.errno == NO_SUCH_TABLE or (or_denied and error.errno == TABLE_DENIED):
+            return None
+        raise

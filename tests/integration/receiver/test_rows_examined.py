@@ -1,0 +1,94 @@
+"""What commands read does not grow with the inbox, and tables without the indexes give the same answers."""
+
+from contextlib import closing, contextmanager
+from unittest.mock import patch
+
+from orbit.mysql.statement import Statement
+from orbit.sandbox.mysql.server import admin_cursor
+from receiver.checks.reading import Reader
+from receiver.checks.rebuild import rebuild
+from receiver.commands.status import collect
+from receiver.commands.tail import Tail
+from receiver.inbox.look import Look
+from receiver.inbox.store import Store
+from receiver.reprocess.index import Index
+from receiver.reprocess.run import Run
+from receiver.settings import load_consume
+from receiver.testing import make_event
+
+TASK = "c" * 32
+
+
+@contextmanager
+def examined(receiver, counts, name):
+    """Repeat the block's SELECTs of the two tables in a session whose counters can be read."""
+    with patch.object(Statement, "sql", autospec=True, side_effect=Statement.sql) as sent:
+        yield
+    with admin_cursor(receiver.dsns.admin) as cursor:
+        for text in (Statement.sql(*call.args).decode() for call in sent.call_args_list):
+            if text.startswith("SELECT") and (" receiver_inbox" in text or " receiver_task_views" in text):
+                before = reads(cursor)
+                cursor.execute(text)
+                counts[name] = counts.get(name, 0) + reads(cursor) - before
+
+
+def reads(cursor):
+    cursor.execute("SHOW SESSION STATUS LIKE 'Handler_read%'")
+    return sum(int(value) for _, value in cursor.fetchall())
+
+
+async def nothing(transaction, event):
+    pass
+
+
+async def test_the_cost_follows_the_work(receiver, variables):
+    # As after a dump and its restore, for which the server writes the expression of by_task in its own way.
+    (shown,) = receiver.sql("SHOW CREATE TABLE receiver_inbox")
+    receiver.sql("DROP TABLE receiver_inbox")
+    receiver.sql(shown["Create Table"])
+    settings, lane = load_consume(variables), receiver.lane()
+    queue_id, store = settings.credentials.queue_id, Store(lane, **settings.scope)
+    # The last event to arrive has the lowest id, and its result names another task.
+    late = make_event({"task_id": "d" * 32}, queue_id=queue_id, task_id=TASK, task_version=2, event_id="0" * 31 + "1")
+    await store.apply(make_event(1, queue_id=queue_id, task_id=TASK))
+    await store.apply(late)
+
+    def grow(count):
+        events = [make_event(1, queue_id=queue_id) for _ in range(count)]
+        key, old = (settings.consumer_name, queue_id), "2020-01-01"
+        with admin_cursor(receiver.dsns.admin) as cursor:
+            for table, rows in (
+                ("inbox", [(*key, one.event_id, one.text, one.sha256, 1, old) for one in events]),
+                ("task_views", [(*key, one.task_id, 1, one.event_id, one.state, "1", 1, old, old) for one in events]),
+            ):
+                cursor.executemany(f"INSERT INTO receiver_{table} VALUES ({', '.join(['%s'] * len(rows[0]))})", rows)
+                cursor.execute(f"ANALYZE TABLE receiver_{table}")
+
+    async def measure(name):
+        counts = {}
+        receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
+        look = Look(lane, **settings.scope)
+        with examined(receiver, counts, "rebuild-view"):
+            async with Reader(settings.dsn, task_id=TASK) as reader:
+                await rebuild(reader, lane, *await reader.scopes())
+        assert (await look.view(TASK))[1:4] == (2, late.event_id, 2)
+        with examined(receiver, counts, "status"):
+            assert (await collect(settings, None))["stored_last_24_h"] == 2
+        with examined(receiver, counts, "tail"):
+            assert [one.event_id for one in (await Tail(look).next(1))[0]] == [late.event_id]
+        with closing(Index()) as index:
+            run = Run(lane, index, settings.scope, name, nothing)
+            await run.read_inbox((await run.begin()).begun, lambda _: None)
+            with examined(receiver, counts, "reprocess"):
+                assert (await run.step()).processed
+        return counts
+
+    grow(400)
+    small = await measure("small")
+    grow(1200)
+    large = await measure("large")
+    assert all(large[name] <= small[name] + 20 for name in small), (small, large)
+    receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    older = await measure("older")
+    assert len(older) == 4
+    assert min(older.values()) > 1600, older
