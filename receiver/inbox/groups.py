@@ -16,7 +16,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
+from orbit.mysql.errors import (
+    DEADLOCK,
+    LOCK_WAIT_TIMEOUT,
+    CommitUnconfirmed,
+    Kind,
+    NotCommitted,
+    Stage,
+    unconfirmed_behind,
+)
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from receiver.inbox.outcome import InvalidEvent
 from receiver.inbox.policy import CALL_S, GROUP_LIMIT_S, NOBODYS_FAULT, group_size
@@ -35,8 +43,6 @@ if TYPE_CHECKING:
 LIMITS: Final = GroupLimits(commands=256)
 HANDLED: Final = 64
 """A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another."""
-DEADLOCK: Final = 1213
-LOCK_WAIT_TIMEOUT: Final = 1205
 SERIAL_S: Final = 5.0
 SLOW_S: Final = 0.5
 """If calls take so long and need the same row, the last of the parallel ones waits longer than MySQL allows."""

@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
-from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
+from orbit.mysql.errors import DUPLICATE_KEY, CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
@@ -54,7 +54,6 @@ WARY: Final = 16
 PROOF_ROWS: Final = 8
 """`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
 
-DUPLICATE: Final = 1062
 
 _REHEARSAL: Final = "rehearsal-"
 """A prefix that no real id can have, because ids are hexadecimal digits."""
@@ -161,7 +160,7 @@ class Store:
                 self._note_unconfirmed(error, record)
             raise
         except NotCommitted as error:
-            if error.errno not in {DUPLICATE, NOT_NEWER}:
+            if error.errno not in {DUPLICATE_KEY, NOT_NEWER}:
                 raise
             failure = error
         raise await self._explained(failure, deadline)
@@ -179,7 +178,7 @@ class Store:
                 return verdicts
             if duplicates == ROUNDS:
                 raise NotCommitted(
-                    DUPLICATE, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
+                    DUPLICATE_KEY, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
                 )
             work = partial(self._write, records, calls, compare=compare)
             try:
@@ -280,7 +279,7 @@ class Store:
         try:
             await self._lane.read(work, budget_s=budget_s)
         except (DuplicateKey, NotCommitted) as error:
-            if error.errno not in {DUPLICATE, NOT_NEWER}:
+            if error.errno not in {DUPLICATE_KEY, NOT_NEWER}:
                 raise
             raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
 

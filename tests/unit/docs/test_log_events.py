@@ -22,6 +22,9 @@ EACH_OUTCOME: Final = {f"event {outcome}" for outcome in Outcome}
 def events_of(module: Path) -> Iterator[str]:
     """The first arguments of all calls that log something."""
     for node in ast.walk(ast.parse(module.read_text())):
+        match node:
+            case ast.Call(func=ast.Name(id="log_each"), args=[_, _, ast.Constant(value=event), _]):
+                yield event
         if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute) or node.func.attr not in LEVELS:
             continue
         if ast.unparse(node.func.value) in {"_log", "self._log"}:
