@@ -74,16 +74,14 @@ CANDIDATES: Final = _heads("IS NULL")
 """The first tasks without a key. All these queries return rank, available_at, task_id and key."""
 HEADS: Final = _heads("= able.concurrency_key")
 """The first tasks of some keys. Each key is given with its capability."""
-_DUE: Final = "key_turn < CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
+_DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
 CANDIDATES_AND_KEYED: Final = Statement(
     f"""
     ({CANDIDATES.text}) UNION ALL
     SELECT able.number - 1, NULL, NULL, NULL
       FROM {_ABLE}
-      CROSS JOIN LATERAL (
-           SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
-            ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1) AS earliest
-     WHERE {_DUE}
+     WHERE (SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
+             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1) < {_DELAYED}
     """,  # noqa: S608 - made of constants
     (*CANDIDATES.names, "capabilities", "queue_id"),
 )
@@ -94,7 +92,7 @@ KEYED_PAGE: Final = Statement(
          SELECT task_id, concurrency_key, priority, available_at, start_before, key_turn
            FROM tasks FORCE INDEX (ix_tasks_turn)
           WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
-            AND key_turn > %s AND {_DUE}
+            AND key_turn > %s AND key_turn < {_DELAYED}
           ORDER BY key_turn, task_id
           LIMIT %s),
          found AS (

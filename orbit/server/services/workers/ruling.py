@@ -96,7 +96,8 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     sessions = [one.session for one in wanted.values()]
     platform, several = group[0].platform, len(group) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
-    searches = claim_step.questions(sessions, (len(sessions) + 1) * scope.limits.claim_batch)
+    most = sum(min(one.capacity_max, scope.limits.claim_batch) for one in sessions)
+    searches = claim_step.questions(sessions, most + scope.limits.claim_batch // 2 + 1)
     locks = _locks(asked, several, one=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
     ends = not several and bool(asked) and asked[0].report is not None
