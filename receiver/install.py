@@ -39,7 +39,7 @@ def refusal(present: frozenset[str]) -> str | None:
     """
     existing = sorted(present & metadata.tables.keys())
     if existing:
-        return f"the table {existing[0]} already exists; run init only once, in an empty database"
+        return f"the table {existing[0]} already exists; run init only once for a database"
     if present >= PLATFORM_TABLES:
         return "the database has the platform's tables; the receiver needs a separate database"
     return None

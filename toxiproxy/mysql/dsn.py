@@ -42,7 +42,9 @@ def read_dsn(text: str) -> Target:
         raise InvalidDSN("it is not of the form mysql://user:password@host:port/database")
     query = match["query"] or ""
     options = parse_qsl(query.removeprefix("?"), keep_blank_values=True)
-    if any(name.startswith("ssl") and (name, value.upper()) != ("ssl_mode", "DISABLED") for name, value in options):
+    if any(name.endswith("socket") for name, _ in options):
+        raise InvalidDSN("it names a Unix socket, which would lead past the proxy")
+    if any(name.startswith(("ssl", "tls")) and value.upper() not in {"DISABLED", "FALSE"} for name, value in options):
         raise InvalidDSN("it asks for TLS, but the fault proxy only supports plain text")
     address = _HOST.fullmatch(match["hosts"].split(",")[0])
     if address is None:

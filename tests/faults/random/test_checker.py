@@ -1,4 +1,4 @@
-"""The invariants that no mutant violates, each on rows written by hand."""
+"""The invariants that no mutant violates, each on rows that no receiver has written."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ async def test_init_prints_its_line_once_and_fails_the_second_time(receiver_dsns
         assert await process.ended() == (0, INIT_LINE)
     async with ReceiverProcess("init", variables=variables) as process:
         assert await process.ended() == (1, "")
-    assert process.noise == ["error: the table receiver_inbox already exists; run init only once, in an empty database"]
+    assert process.noise == ["error: the table receiver_inbox already exists; run init only once for a database"]
 
 
 async def test_every_printed_field_is_what_both_databases_hold(

@@ -142,7 +142,7 @@ async def test_of_two_inits_at_once_one_makes_the_tables_and_the_other_is_refuse
 
     (refused,) = [answer for answer in answers if isinstance(answer, InstallRefused)]
     assert 0 in answers
-    assert str(refused) == "the table receiver_inbox already exists; run init only once, in an empty database"
+    assert str(refused) == "the table receiver_inbox already exists; run init only once for a database"
     assert refused.__cause__ is None
     assert tables_of(receiver_dsns.admin) == ALL_TABLES
 

@@ -1,6 +1,6 @@
 """Receivers with one common mistake each, as processes: `python -m tests.support.chaos.mutants NAME`.
 
-`HandWritten` is a store as one writes it by hand with PyMySQL, and it is right. Each subclass has one mistake.
+`HandWritten` is a plain store with PyMySQL, independent of ours, and it is right. Each subclass has one mistake.
 """
 
 from __future__ import annotations

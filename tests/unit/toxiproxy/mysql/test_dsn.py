@@ -49,3 +49,10 @@ def test_what_cannot_be_used_is_refused_without_being_quoted(text: str) -> None:
 
 def test_a_target_does_not_show_the_password() -> None:
     assert "secret" not in repr(read_dsn("mysql://u:secret@db/d"))
+
+
+@pytest.mark.parametrize("option", ["tls=true", "ssl-mode=REQUIRED", "unix_socket=/run/mysql.sock"])
+def test_options_that_would_hide_the_traffic_are_refused(option):
+    assert read_dsn("mysql://a@b:1/c?ssl-mode=DISABLED").port == 1
+    with pytest.raises(InvalidDSN):
+        read_dsn(f"mysql://a@b:1/c?{option}")
