@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "Expired leases are not ended, so their tasks and events are stuck."
           runbook_url: "docs/operations.md#orbitsweeperlate"
+      - alert: OrbitSchedulesStuck
+        expr: max(orbit_schedules_failing) > 0 or max(orbit_schedules_late_seconds) > 60
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "A schedule does not make its tasks."
+          runbook_url: "docs/operations.md#orbitschedulesstuck"
       - alert: OrbitErrors
         expr: sum(rate(orbit_requests_total{status=~"5.."}[5m])) / sum(rate(orbit_requests_total[5m])) > 0.05
         for: 5m

@@ -73,6 +73,7 @@ class Limits:
     transaction_s: float = 5.0
 
     # Execution of tasks.
+    schedules_per_queue: int = 10_000
     task_lease_s: float = 30.0
     claim_batch: int = 16
     # So many assigned tasks can wait until a worker starts them. It gets no others, because other workers may be free.

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 NAME: Final = "sandbox"
 """The name of the application, the namespace, the environment and the queue."""
 
-ACCESS: Final = ("--worker-access", "--event-access", "--queue-access", "--task-access")
+ACCESS: Final = ("--worker-access", "--event-access", "--queue-access", "--task-access", "--schedule-access")
 """The sandbox has one credential, with all permissions."""
 
 _REPLACEMENTS: Final = frozenset(

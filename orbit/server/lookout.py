@@ -13,9 +13,11 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.server.records import news as sql
-from orbit.server.wake import instance_key, queue_key, subscription_key
+from orbit.server.wake import instance_key, queue_key, schedules_key, subscription_key
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
@@ -26,7 +28,12 @@ OTHERS_S: Final = 0.12
 OTHERS_LOOKS: Final = 8
 """Another node counts as running until so many queries have not found it. It may only be connecting again."""
 
-_KEYS: Final = {sql.SUBSCRIPTION: subscription_key, sql.QUEUE: queue_key, sql.INSTANCE: instance_key}
+_KEYS: Final[dict[str, Callable[[str], str]]] = {
+    sql.SUBSCRIPTION: subscription_key,
+    sql.QUEUE: queue_key,
+    sql.INSTANCE: instance_key,
+    sql.SCHEDULE: lambda _: schedules_key(),
+}
 
 
 class News(NamedTuple):

@@ -53,6 +53,11 @@ def queue_key(queue_id: str) -> str:
     return f"queue:{queue_id}"
 
 
+def schedules_key() -> str:
+    """The key for schedules that are due or nearly due."""
+    return "schedules"
+
+
 def task_key(task_id: str) -> str:
     """The key for the end of a task."""
     return f"task:{task_id}"

@@ -45,6 +45,7 @@ Labels = Annotated[dict[Name, LabelValue], Meta(max_length=8)]
 Window = Annotated[int, Meta(ge=1, le=_LIMITS.window_max)]
 
 DAY_MS = 86_400_000
+DELAY_MS_MAX = 3_650 * DAY_MS
 EXECUTION_MS_MIN = 500
 """The minimum time limit of a task or an attempt. Workers stop 250 ms before the end, so they need more than that."""
 # Only new tasks are held to it: a stored submission with less can be repeated.
@@ -137,7 +138,10 @@ class TaskRetryPolicy(RetryPolicy, frozen=True, gc=False, kw_only=True, forbid_u
 
 
 class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/tasks. The request cannot be changed after it was accepted."""
+    """POST /v1/tasks. The request cannot be changed after it was accepted.
+
+    With `delay_ms` or `not_before`, the task becomes available later, and `task_timeout_ms` counts from then.
+    """
 
     queue_id: Id
     handler: HandlerName
@@ -146,6 +150,8 @@ class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fie
     payload: Raw
     recovery_safety: RecoverySafety = RecoverySafety.RECONCILE_ONLY
     task_timeout_ms: Annotated[int, Meta(le=30 * DAY_MS, extra_json_schema=_MINIMUM)] = 3_600_000
+    delay_ms: Annotated[int, Meta(ge=0, le=DELAY_MS_MAX)] | UnsetType = UNSET
+    not_before: Time | UnsetType = UNSET
     latest_start_at: Time | UnsetType = UNSET
     retry: RetryPolicy = RetryPolicy()
     priority: Annotated[int, Meta(ge=0, le=9)] = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from datetime import MAXYEAR, datetime, timedelta
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,8 +16,6 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, parse_time
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.limits import Limits
 
@@ -37,7 +36,14 @@ def check(request: SubmitTask, payload: strict.Value, limits: Limits) -> None:
     """
     if request.retry.max_delay_ms < request.retry.initial_delay_ms:
         raise InvalidValue("retry.max_delay_ms", "must not be smaller than retry.initial_delay_ms")
-    latest_start(request)
+    first, last = _not_before(request), latest_start(request)
+    if first is not None:
+        if request.delay_ms:
+            raise InvalidValue("not_before", "cannot be given together with delay_ms")
+        if first.year == MAXYEAR:  # the deadline must fit into the calendar
+            raise InvalidValue("not_before", f"must be before the year {MAXYEAR}")
+        if last is not None and first >= last:
+            raise InvalidValue("not_before", "must be before latest_start_at")
     text = bytes(request.payload)
     if len(text) > limits.payload_bytes:
         raise InvalidValue("payload", f"must not exceed {limits.payload_bytes} bytes")
@@ -64,6 +70,17 @@ def latest_start(request: SubmitTask) -> datetime | None:
     return parse_time(request.latest_start_at, "latest_start_at")
 
 
+def available_at(request: SubmitTask, now: datetime) -> datetime:
+    """Return when a task that is accepted `now` can start. An earlier time would let it overtake older tasks."""
+    if (first := _not_before(request)) is not None:
+        return max(now, first.replace(tzinfo=None))
+    return now + timedelta(milliseconds=request.delay_ms) if request.delay_ms else now
+
+
+def _not_before(request: SubmitTask) -> datetime | None:
+    return None if request.not_before is msgspec.UNSET else parse_time(request.not_before, "not_before")
+
+
 def digest(request: SubmitTask, payload: strict.Value) -> str:
     """Return the SHA-256 of the content, with defaults, sorted keys, no whitespace and canonical times.
 
@@ -76,6 +93,10 @@ def digest(request: SubmitTask, payload: strict.Value) -> str:
     start = latest_start(request)
     if start is not None:
         content["latest_start_at"] = format_time(start)
+    if (first := _not_before(request)) is not None:
+        content["not_before"] = format_time(first)
+    if request.delay_ms == 0:
+        del content["delay_ms"]
     if not request.labels:
         content.pop("labels", None)
     content["payload"] = payload

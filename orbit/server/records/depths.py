@@ -130,6 +130,15 @@ OVERDUE: Final = Statement(
 )
 """For how many seconds the oldest expired lease or deadline has been waiting for a sweeper."""
 
+SCHEDULES: Final = Statement(
+    f"""
+    SELECT {_LIMITED} COUNT(*), COALESCE({_age("(SELECT MIN(due_at) FROM schedules)")}, 0) FROM (
+        SELECT 1 FROM schedules FORCE INDEX (ix_schedules_failing) WHERE last_error IS NOT NULL LIMIT {MOST}
+    ) AS failing
+    """  # noqa: S608 - made of constants
+)
+"""The number of failing schedules, and for how many seconds the first due one has been waiting for a node."""
+
 
 class QueueDepth(NamedTuple):
     """What waits in a queue. `name` is NAMESPACE/ENVIRONMENT/QUEUE, and `waiting_s` the age of its oldest task."""
@@ -159,6 +168,8 @@ class Depths(NamedTuple):
     queues: list[QueueDepth]
     subscriptions: list[SubscriptionDepth]
     overdue_s: float
+    schedules_failing: int = 0
+    schedules_late_s: float = 0.0
 
 
 async def read_depths(tx: Transaction) -> Depths:
@@ -183,4 +194,5 @@ async def read_depths(tx: Transaction) -> Depths:
         for one, queue_id, queue, application, on, age, *numbers in await tx.fetch(DELIVERIES)
     ]
     ((overdue_s,),) = await tx.fetch(OVERDUE)
-    return Depths(queues, subscriptions, float(overdue_s))
+    ((failing, late_s),) = await tx.fetch(SCHEDULES)
+    return Depths(queues, subscriptions, float(overdue_s), failing, float(late_s))

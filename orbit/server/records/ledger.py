@@ -9,7 +9,7 @@ The order of locks is: operation receipt, namespace, queue, subscription, worker
 tasks, attempts, existing deliveries, permits by key, starts of a window, receipts of workers. New events and deliveries
 do not block other transactions. A ledger locks its queue's row FOR SHARE, and the creation of a subscription locks this
 row FOR UPDATE. So an event either gets a delivery for the subscription, or was committed before the subscription
-existed.
+existed. Schedules are locked directly after their queue.
 """
 
 from __future__ import annotations
@@ -253,6 +253,7 @@ class Ledger:
         change = decide.submit()
         request = task.request
         start = submission.latest_start(request)
+        available_at = submission.available_at(request, self.now)
         row: TaskRow = {
             "task_id": task.task_id,
             "namespace_id": task.namespace_id,
@@ -281,8 +282,8 @@ class Ledger:
             "effect_uncertain": False,
             "result": None,
             "error_code": None,
-            "available_at": self.now,
-            "deadline_at": self.now + timedelta(milliseconds=request.task_timeout_ms),
+            "available_at": available_at,
+            "deadline_at": available_at + timedelta(milliseconds=request.task_timeout_ms),
             "cancel_requested_at": None,
             "created_at": self.now,
             "updated_at": self.now,

@@ -16,13 +16,15 @@ from orbit.mysql.statement import compile_statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.records.attempts import NOW
-from orbit.server.records.tables import attempts, deliveries, queues, subscriptions, tasks, worker_instances
+from orbit.server.records.schedules import SOON
+from orbit.server.records.tables import attempts, deliveries, queues, schedules, subscriptions, tasks, worker_instances
 
 OTHERS: Final = "others"
 DUE: Final = "due"
 SUBSCRIPTION: Final = "subscription"
 QUEUE: Final = "queue"
 INSTANCE: Final = "instance"
+SCHEDULE: Final = "schedule"
 
 TASKS: Final = 64
 """So many waiting tasks of a queue are compared with those before."""
@@ -103,6 +105,9 @@ NEWS: Final = compile_statement(
         _over(attempts, "ix_attempts_lease", AttemptState.LEASED, attempts.c.lease_until),
         _over(attempts, "ix_attempts_lease", AttemptState.RUNNING, attempts.c.lease_until),
         _over(tasks, "ix_tasks_overdue", TaskState.WAITING, tasks.c.start_before),
+        SOON.with_only_columns(_word(SCHEDULE), _NOTHING, func.to_seconds(schedules.c.due_at)).limit(
+            literal_column("1")
+        ),
         _pending(0),
         _pending(1),
         select(_word(QUEUE), queues.c.queue_id, func.bit_xor(func.crc32(_WAITING.c.task_id)))
@@ -119,6 +124,7 @@ NEWS: Final = compile_statement(
 
 - OTHERS if other nodes are running;
 - DUE if a lease or a task's time to start is over;
+- SCHEDULE if a schedule is due or nearly due. The mark is its time.
 - SUBSCRIPTION for each of these subscriptions that has pending deliveries, at most two rows. The mark is the number of
   the first one.
 - QUEUE for each of these queues that is not paused and has waiting tasks. The mark is a checksum of the first TASKS.

@@ -374,6 +374,38 @@ queue_removals: Final = Table(
     _time("removed_until"),
     **_TABLE,
 )
+schedules: Final = Table(
+    "schedules",
+    metadata,
+    _id("schedule_id", primary_key=True),
+    _id("namespace_id"),
+    _id("application_id"),
+    _id("queue_id"),
+    Column("name", String(64), nullable=False),
+    Column("cron", String(256), nullable=True),
+    Column("zone", String(64), nullable=True),
+    Column("every_ms", BigInteger, nullable=True),
+    Column("catch_up", String(16), nullable=False),
+    Column("catch_up_limit", Integer, nullable=False),
+    Column("overlap", String(16), nullable=False),
+    Column("handler", String(128), nullable=False),
+    Column("template", MEDIUMTEXT, nullable=False),  # a SubmitTask
+    Column("template_bytes", Integer, nullable=False),
+    _digest("template_sha256"),
+    _time("next_at"),  # the first occurrence that is neither a task nor skipped
+    _time("due_at", nullable=True),  # the next turn: not before next_at, and NULL while paused
+    _id("last_task_id", nullable=True),
+    _time("last_run_at", nullable=True),
+    Column("last_error", String(255), nullable=True),
+    Column("skipped_missed", BigInteger, nullable=False),
+    Column("skipped_overlap", BigInteger, nullable=False),
+    _time("created_at"),
+    _time("updated_at"),
+    UniqueConstraint("queue_id", "name", "application_id", name="uq_schedules_name"),
+    Index("ix_schedules_due", "due_at"),
+    Index("ix_schedules_failing", "last_error"),
+    **_TABLE,
+)
 audit: Final = Table(
     "audit",
     metadata,

@@ -26,6 +26,7 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
 from orbit.server.records.migrate import UnknownSchema, check_schema
 from orbit.server.run.sweep import Sweeper, forget
+from orbit.server.services.schedules.fire import keep_firing
 from orbit.server.web.errors import json_response, refuse
 from orbit.server.web.http.endpoint import Endpoint, answer
 from orbit.server.web.http.openapi import document
@@ -97,10 +98,12 @@ async def _lifespan(app: Starlette) -> AsyncIterator[None]:
     app.state.sweeping = sweeping
     forgetting = asyncio.create_task(forget(app.state.sweeper.retention), name="retention")
     forgetting.add_done_callback(_note_end)
+    firing = asyncio.create_task(keep_firing(app.state.platform), name="schedules")
+    firing.add_done_callback(_note_end)
     try:
         yield
     finally:
-        await _end(sweeping, forgetting)
+        await _end(sweeping, forgetting, firing)
         # The last commits can lease deliveries for sessions that have ended.
         commits = app.state.platform.commits
         await commits.drained()

@@ -28,6 +28,7 @@ T = TypeVar("T")
 _ALWAYS: Final = (Permission.TASKS_SUBMIT, Permission.TASKS_READ, Permission.TASKS_CANCEL)
 _EVENTS: Final = (Permission.EVENTS_READ, Permission.EVENTS_CONSUME, Permission.EVENTS_MANAGE)
 _QUEUES: Final = (Permission.QUEUES_MANAGE,)
+_SCHEDULES: Final = (Permission.SCHEDULES_MANAGE,)
 _TASKS: Final = (Permission.TASKS_MANAGE,)
 _WORKERS: Final = (Permission.WORKERS_CONNECT, Permission.WORKERS_CONSUME)
 
@@ -43,6 +44,7 @@ def bootstrap(
     event_access: bool = False,
     queue_access: bool = False,
     task_access: bool = False,
+    schedule_access: bool = False,
     permissions: Sequence[Permission] = (),
     create_names: bool = True,
 ) -> dict[str, Any]:
@@ -68,6 +70,7 @@ def bootstrap(
         *(_WORKERS if worker_access else ()),
         *(_QUEUES if queue_access else ()),
         *(_TASKS if task_access else ()),
+        *(_SCHEDULES if schedule_access else ()),
     )
     chosen = list(dict.fromkeys(permissions or access))
     return run(_bootstrap(target, given, chosen, create_names=create_names))

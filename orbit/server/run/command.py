@@ -51,6 +51,7 @@ _CREDENTIAL_OPTIONS: Final = (
     click.option(
         "--task-access", is_flag=True, help="Also allow resolving and retrying tasks, and reading their audit."
     ),
+    click.option("--schedule-access", is_flag=True, help="Also allow managing schedules."),
     click.option(
         "--permission",
         "permissions",

@@ -133,6 +133,12 @@ class Monitor:
             {table: self._sweeper.retention.removed[table] for table in TABLES},
             "table",
         )
+        yield metrics.counter(
+            "orbit_schedule_occurrences_total",
+            "Occurrences that this node submitted or skipped.",
+            {outcome: tally.occurrences[outcome] for outcome in ("submitted", "missed", "overlap")},
+            "outcome",
+        )
         yield metrics.gauge("orbit_build_info", "1, with the version.", {version("result-inbox"): 1}, "version")
 
 
@@ -171,4 +177,8 @@ def _shared(depths: Depths) -> Iterator[Metric]:
         "orbit_overdue_seconds",
         "For how long the oldest expired lease or deadline waits for a sweeper.",
         depths.overdue_s,
+    )
+    yield metrics.gauge("orbit_schedules_failing", "Schedules that cannot make their task.", depths.schedules_failing)
+    yield metrics.gauge(
+        "orbit_schedules_late_seconds", "For how long the first due schedule waits for a node.", depths.schedules_late_s
     )

@@ -38,6 +38,7 @@ class Permission(StrEnum):
     WORKERS_CONNECT = "workers:connect"
     WORKERS_CONSUME = "workers:consume"
     QUEUES_MANAGE = "queues:manage"
+    SCHEDULES_MANAGE = "schedules:manage"
 
 
 @dataclass(frozen=True, slots=True)

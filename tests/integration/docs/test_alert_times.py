@@ -49,6 +49,8 @@ HEALTHY: Final[dict[str, str | None]] = {
     f'orbit_deliveries{{{QUEUE}, state="PENDING"}}': "9x120",
     f'orbit_tasks{{{QUEUE}, state="NEEDS_REVIEW"}}': "0x120",
     "orbit_overdue_seconds": "1x120",
+    "orbit_schedules_failing": "0x20 1 0x99",
+    "orbit_schedules_late_seconds": "1x120",
     'orbit_requests_total{status="200"}': "0+50x120",
     'orbit_requests_total{status="503"}': "0+1x120",
 }
@@ -173,6 +175,13 @@ FAILURES: Final = (
         {"orbit_overdue_seconds": "0x30 0+60x60"},
         35,
         "Expired leases are not ended, so their tasks and events are stuck.",
+    ),
+    Failure("OrbitSchedulesStuck", {"orbit_schedules_failing": "0x30 1x60"}, 33, "A schedule does not make its tasks."),
+    Failure(
+        "OrbitSchedulesStuck",
+        {"orbit_schedules_late_seconds": "0x30 0+60x60"},
+        35,
+        "A schedule does not make its tasks.",
     ),
     Failure(
         "OrbitErrors",

@@ -108,6 +108,7 @@ async def fresh_credentials(dsn: DSN, **given: Any) -> dict[str, Any]:
         "worker_access": True,
         "queue_access": True,
         "task_access": True,
+        "schedule_access": True,
     }
     return await asyncio.to_thread(bootstrap, dsn, **(names | given))
 

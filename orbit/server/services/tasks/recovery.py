@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from msgspec import UNSET, Raw
@@ -136,7 +137,9 @@ def _digest(content: Value) -> str:
 
 def _request_of(row: TaskRow, now: datetime) -> SubmitTask:
     """Return the request of an old task for a new submission at `now`. Its timeout is at least the current minimum."""
-    start = decide.latest_start(now, row["created_at"], row["latest_start_at"])
+    # A retry is not delayed, so the old task's delay must not count as time to start.
+    first_available = row["deadline_at"] - timedelta(milliseconds=row["task_timeout_ms"])
+    start = decide.latest_start(now, max(row["created_at"], first_available), row["latest_start_at"])
     policy = read.retry_policy_of(row)
     return SubmitTask(
         queue_id=row["queue_id"],

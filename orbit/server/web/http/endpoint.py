@@ -18,7 +18,7 @@ import msgspec
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import to_json
-from orbit.protocol.json.values import new_id, parse_id, parse_key
+from orbit.protocol.json.values import new_id, parse_id, parse_key, parse_name
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.server.services.access import Caller, Permission, require
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from orbit.server.tally import Tally
 
 _log = get_logger(__name__)
+
+NAME_PATTERN: Final = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$"
 
 _SLOW_BODY_S: Final = 0.1
 """After a body that took longer, the token is checked again. Other requests are spared the second query."""
@@ -90,7 +92,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
-    """A request after all common checks. `id` is the one in its path, if there is one.
+    """A request after all common checks. `id` is the id or name in its path, if there is one.
 
     `operation_key` is empty if the endpoint needs none. `request` is the parsed body, or None, and `document` the same
     as plain JSON values. `query` has the given parameters. `trace` is the context for a new task, if there is
@@ -122,10 +124,12 @@ class Answer:
 class Endpoint:
     """The definition of an operation. The server and the OpenAPI document both use it.
 
-    A path has at most one parameter, an id. If `permission` is None, any credential is enough. If `request` has no
-    members, the body may be missing. A `batch` may be larger than other requests. If its entries are checked one
-    by one, it is read as `entries`, but the document describes `request`. If it is `traced`, it creates a task with the
-    trace context of the request.
+    A path has at most one parameter, an id or `name`. If `permission` is None, any credential is enough; otherwise the
+    caller also needs those in `also`.
+
+    If `request` has no members, the body may be missing. A `batch` may be larger than other requests. If its entries
+    are checked one by one, it is read as `entries`, but the document describes `request`. If it is `traced`, it creates
+    a task with the trace context of the request.
     """
 
     method: str
@@ -133,6 +137,7 @@ class Endpoint:
     name: str
     summary: str
     permission: Permission | None
+    also: tuple[Permission, ...] = ()
     handler: Callable[[Call], Awaitable[Answer | msgspec.Struct]]
     response: type[msgspec.Struct]
     request: type[msgspec.Struct] | None = None
@@ -143,6 +148,11 @@ class Endpoint:
     traced: bool = False
     query: tuple[Query, ...] = ()
     errors: frozenset[ErrorCode] = frozenset()
+
+    @property
+    def permissions(self) -> tuple[Permission, ...]:
+        """All permissions that the caller needs."""
+        return () if self.permission is None else (self.permission, *self.also)
 
     @property
     def refusals(self) -> frozenset[ErrorCode]:
@@ -194,9 +204,9 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
     platform: Platform = request.app.state.platform
     authenticate = partial(caller_of, request.headers, platform)
     caller = await authenticate()
-    if endpoint.permission is not None:
-        require(caller, endpoint.permission)
-    ids = [parse_id(value, name) for name, value in request.path_params.items()]
+    for permission in endpoint.permissions:
+        require(caller, permission)
+    ids = [(parse_name if name == "name" else parse_id)(value, name) for name, value in request.path_params.items()]
     operation_key = _operation_key(request) if endpoint.keyed else ""
     query = _query(endpoint, request)
     content: msgspec.Struct | None = None

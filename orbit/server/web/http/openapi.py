@@ -12,6 +12,7 @@ from orbit.protocol.errors import HTTP_STATUS
 from orbit.protocol.http.tasks import END, ErrorBody
 from orbit.protocol.json.values import KEY_PATTERN
 from orbit.server.web.errors import REQUEST_ID
+from orbit.server.web.http.endpoint import NAME_PATTERN
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from orbit.server.web.http.endpoint import Endpoint
 
 _RULES: Final[Mapping[str, Mapping[str, Any]]] = {
+    "DeclareSchedule": {
+        "oneOf": [{"required": ["cron"]}, {"required": ["every_ms"]}],
+        "dependentRequired": {"zone": ["cron"]},
+    },
     "QueueLimits": {
         "dependentRequired": {"start_limit": ["start_window_ms"], "start_window_ms": ["start_limit"]},
     },
@@ -42,6 +47,7 @@ The schemas cannot say how large a body, payload, result or evidence may be, how
 retry.max_delay_ms may not be smaller than retry.initial_delay_ms."""
 _REFERENCE: Final = "#/components/schemas/{name}"
 _ID: Final = {"type": "string", "pattern": "^[0-9a-f]{32}$"}
+_NAME: Final = {"type": "string", "pattern": NAME_PATTERN}
 _REQUEST_ID: Final = {"description": "The id of this request in the server's log.", "schema": _ID, "required": True}
 _HEADERS: Final = {REQUEST_ID: {"$ref": "#/components/headers/RequestId"}}
 _KEY: Final = {
@@ -115,7 +121,7 @@ def _for_every_engine(schema: Any) -> Any:
 
 
 def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[str, Any]:
-    permission = "any credential" if endpoint.permission is None else f"`{endpoint.permission}`"
+    permission = ", ".join(f"`{one}`" for one in endpoint.permissions) or "any credential"
     operation: dict[str, Any] = {
         "operationId": endpoint.name,
         "summary": endpoint.summary,
@@ -123,7 +129,7 @@ def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[s
         "responses": _responses(endpoint, schemas),
     }
     parameters = [
-        {"name": name, "in": "path", "required": True, "schema": _ID}
+        {"name": name, "in": "path", "required": True, "schema": _NAME if name == "name" else _ID}
         for name in re.findall(r"\{(\w+)\}", endpoint.path)
     ]
     parameters += [

@@ -34,6 +34,7 @@ from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
 from orbit.server.web.http.replay import REPLAY
+from orbit.server.web.http.schedules import SCHEDULES
 from orbit.server.web.http.tasks import TASKS
 
 
@@ -226,5 +227,6 @@ ENDPOINTS: Final = (
         errors=frozenset({ErrorCode.STATE_CONFLICT}),
     ),
     *REPLAY,
+    *SCHEDULES,
 )
 """All operations of the interface."""

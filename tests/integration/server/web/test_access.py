@@ -23,6 +23,7 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import Attempt
 from orbit.server.services.access import Permission
 from orbit.server.web.http.routes import ENDPOINTS
+from orbit.server.web.http.schedules import SCHEDULES
 from tests.support.platform.nodes import Api, Node, fresh_credentials
 from tests.support.platform.reviews import Floor
 from tests.support.platform.rows import rows
@@ -51,6 +52,7 @@ class Ids:
     subscription_id: str
     delivery_id: str
     expired: str
+    schedule: str
 
     @classmethod
     def nobodys(cls) -> Ids:
@@ -110,8 +112,15 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listAcknowledged": Asked(body=lambda _: {}),
     "grantAttempts": Asked(body=lambda _: {"attempts": 1}),
     "discardDelivery": Asked(delivery="expired"),
+    "declareSchedule": Asked(body=lambda ids: {"every_ms": 86_400_000, "task": _task(ids)}),
+    "listSchedules": Asked(),
+    "getSchedule": Asked(),
+    "pauseSchedule": Asked(),
+    "resumeSchedule": Asked(),
+    "runSchedule": Asked(),
+    "deleteSchedule": Asked(),
 }
-LISTS: Final = {"listTasks", "listQueues", "listSubscriptions"}
+LISTS: Final = {"listTasks", "listQueues", "listSubscriptions", "listSchedules"}
 """They have no ids in their requests. Everybody gets a list of their own."""
 PUBLIC: Final = {
     "/livez",
@@ -129,6 +138,7 @@ async def ask(api: Api, endpoint: Endpoint, ids: Ids) -> httpx.Response:
     path = endpoint.path.format(
         task_id=getattr(ids, asked.task),
         queue_id=ids.queue_id,
+        name=ids.schedule,
         subscription_id=ids.subscription_id,
         delivery_id=getattr(ids, asked.delivery),
     )
@@ -158,7 +168,7 @@ def codes(value: Any) -> set[str]:
 
 
 ROWS: Final = {
-    **dict.fromkeys(("tasks", "events", "subscriptions", "queues", "attempts"), "queue_id = :queue"),
+    **dict.fromkeys(("tasks", "events", "subscriptions", "queues", "attempts", "schedules"), "queue_id = :queue"),
     "deliveries": "subscription_id = :subscription",
     "operations": "application_id = (SELECT application_id FROM credentials WHERE credential_id = :credential)",
     "audit": "object_id IN (SELECT task_id FROM tasks WHERE queue_id = :queue) OR object_id = :queue",
@@ -209,9 +219,10 @@ async def owner(node: Node, platform_dsn: DSN) -> Owner:
             subscription_id=subscription_id,
             delivery_id=first,
             expired=second,
+            schedule=new_id(),
         )
         # All requests are valid: whoever is refused below is refused because of who they are.
-        for one in ENDPOINTS:
+        for one in (*ENDPOINTS, SCHEDULES[0]):  # the deleted schedule is declared again
             answer = await ask(api, one, ids)
             assert answer.is_success, (one.name, answer.text)
             assert codes(answer.json()) == set(), one.name
@@ -265,7 +276,7 @@ async def test_without_its_permission_nothing_is_done_and_no_id_is_looked_up(own
             statement = "UPDATE credentials SET permissions = :names WHERE credential_id = :id"
             await rows(owner.node, statement, names=others, id=colleague["credential_id"])
             for one in ENDPOINTS:
-                if one.permission is permission:
+                if permission in one.permissions:
                     theirs, nobodys = [said(await ask(api, one, ids)) for ids in (owner.ids, Ids.nobodys())]
                     assert (theirs[0], theirs[2]["code"]) == (403, "PERMISSION_DENIED"), one.name
                     assert permission in theirs[2]["message"]
@@ -299,6 +310,9 @@ async def test_what_belongs_to_others_answers_like_what_does_not_exist(
             assert [known for known in owner.ids.all() if known in answer.text] == [], one.name
             if one.name in LISTS:
                 assert answer.is_success
+                continue
+            if "{name}" in one.path and one.method != "PUT":  # a name only has a meaning in the caller's queue
+                assert said(answer) == said(nobodys), one.name
                 continue
             # The queues of a namespace are no secret in it.
             names_queue = "{queue_id}" in one.path or "queue_id" in str(OPERATIONS[one.name].body(owner.ids))

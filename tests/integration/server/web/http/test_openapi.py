@@ -193,7 +193,7 @@ def test_the_page_about_the_interface_lists_every_operation() -> None:
         (
             one.method,
             one.path,
-            f"`{one.permission}`" if one.permission else "any credential",
+            ", ".join(f"`{name}`" for name in one.permissions) or "any credential",
             "yes" if one.keyed else "no",
         )
         for one in ENDPOINTS
@@ -222,6 +222,7 @@ async def test_the_server_keeps_what_its_document_says(api: Api) -> None:
         "limitQueue",
         "getSubscription",
         "listDeliveries",
+        "getSchedule",
     ):
         assert (name, 200) in seen
 
@@ -232,12 +233,14 @@ async def fuzzed(api: Api) -> set[tuple[str, int]]:
     subscription_id = (await api.subscribe(event_types=["task.cancelled", "task.submitted"])).json()["subscription_id"]
     await api.submit()
     page = await api.http.get(f"/v1/subscriptions/{subscription_id}/deliveries")
+    await api.http.put("/v1/schedules/known", json={"cron": "@yearly", "task": api.task()})
     plan = Plan(
         base_url=str(api.http.base_url),
         authorization=api.http.headers["Authorization"],
         known={
             "queue_id": api.queue_id,
             "task_id": task_id,
+            "name": "known",
             "subscription_id": subscription_id,
             "delivery_id": page.json()["deliveries"][0]["delivery_id"],
         },

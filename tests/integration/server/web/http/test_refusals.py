@@ -280,6 +280,7 @@ async def test_bootstrap_gives_the_permissions_asked_for(platform_dsn: DSN) -> N
         "worker_access": ["workers:connect", "workers:consume"],
         "queue_access": ["queues:manage"],
         "task_access": ["tasks:manage"],
+        "schedule_access": ["schedules:manage"],
     }
     everything = dict.fromkeys(more, True)
     for flag, permissions in more.items():

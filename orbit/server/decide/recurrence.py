@@ -1,0 +1,100 @@
+"""The times of a cron expression or an interval. All times are UTC without a zone, like those of the database."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import cache, lru_cache
+from typing import Final
+from zoneinfo import ZoneInfo, available_timezones
+
+from cronsim import CronSim, CronSimError
+
+from orbit.protocol.errors import InvalidValue
+
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+_FIELDS: Final = 5
+_YEARS: Final = 50
+"""How far to search, as cronsim does."""
+_LARGEST_CHANGE: Final = timedelta(hours=3)
+
+
+@dataclass(frozen=True, slots=True)
+class Interval:
+    """The times that are whole steps away from `anchor`, so delays do not add up."""
+
+    step: timedelta
+    anchor: datetime
+
+    def after(self, moment: datetime) -> datetime:
+        """Return the first time that is later than `moment`."""
+        return moment + self.step - (moment - self.anchor) % self.step
+
+
+@dataclass(frozen=True, slots=True)
+class Cron:
+    """The times of an expression, by the rules of Debian's cron(8) when clocks change.
+
+    If minute or hour begin with `*`, these are all moments at which the clock shows a match. Otherwise, a time that the
+    clock skips comes directly after the change, and one that it repeats comes only the first time.
+    """
+
+    expression: str
+    zone: str
+
+    def after(self, moment: datetime) -> datetime:
+        """Return the first time that is later than `moment`. Raises InvalidValue."""
+        return _after(self.expression, self.zone, moment)
+
+
+Rule = Interval | Cron
+
+
+@lru_cache(maxsize=4_096)  # schedules that are due together mostly ask the same
+def _after(expression: str, zone: str, moment: datetime) -> datetime:
+    fields = _NICKNAMES.get(expression, expression).split()
+    if len(fields) != _FIELDS:
+        raise InvalidValue("cron", "must have five fields: minute, hour, day of month, month, day of week")
+    if zone not in _zones():
+        raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin")
+    search = _next_match if "*" in {fields[0][0], fields[1][0]} else _next_fixed
+    try:
+        found = search(" ".join(fields), ZoneInfo(zone), moment.replace(tzinfo=UTC))
+    except CronSimError as error:
+        raise InvalidValue("cron", f"has a wrong or impossible {str(error).removeprefix('Bad ')}") from None
+    if found is None:
+        raise InvalidValue("cron", "names a time that never comes")
+    return found.replace(tzinfo=None)
+
+
+@cache
+def _zones() -> set[str]:
+    return available_timezones() - {"localtime"}  # which can differ between nodes
+
+
+def _next_fixed(expression: str, zone: ZoneInfo, moment: datetime) -> datetime | None:
+    # Asked during a repeated hour, cronsim begins with times of the first round.
+    times = (one.astimezone(UTC) for one in CronSim(expression, moment.astimezone(zone)))
+    return next((one for one in times if one > moment), None)
+
+
+def _next_match(expression: str, zone: ZoneInfo, moment: datetime) -> datetime | None:
+    # cronsim gets no zone here, because it misses times after a change of half an hour. If the clock is about to go
+    # back, times that it has already shown come again.
+    start = min((moment + lead).astimezone(zone).replace(tzinfo=None) - lead for lead in (timedelta(), _LARGEST_CHANGE))
+    found: list[datetime] = []
+    for shown in CronSim(expression, start):
+        first, second = (shown.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
+        if first <= second:  # otherwise the clock skips it (PEP 495)
+            found += [one for one in (first, second) if one > moment]
+        if first in found or shown.year > start.year + _YEARS:
+            break
+    return min(found, default=None)

@@ -1,0 +1,124 @@
+"""Check the definition of a schedule, and decide which of its due occurrences become tasks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.schedules import CatchUp, DeclareSchedule, Overlap
+from orbit.server.decide import submission
+from orbit.server.decide.recurrence import Cron, Interval, Rule
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from orbit.protocol.json.strict import Value
+    from orbit.protocol.limits import Limits
+
+ON_TIME: Final = timedelta(seconds=5)
+"""A schedule that is later than this has had downtime."""
+TOLERATED: Final = timedelta(seconds=60)
+"""Without catching up, a single occurrence may be so late. It may only have waited for other schedules."""
+WALK: Final = 2_000
+"""So many occurrences are looked at in one turn. It must be more than the largest `catch_up_limit`."""
+_WAIT_FOR_TASK: Final = timedelta(seconds=1)
+
+
+def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict[str, Any]:
+    """Return a definition as it is stored. Raises InvalidValue. Expression and zone are checked by `Cron.after`."""
+    if (request.cron is UNSET) == (request.every_ms is UNSET):
+        raise InvalidValue("cron", "or every_ms is required, but not both")
+    if request.cron is UNSET and request.zone is not UNSET:
+        raise InvalidValue("zone", "is only for cron")
+    for name in ("not_before", "latest_start_at"):
+        if getattr(request.task, name) is not UNSET:
+            raise InvalidValue(
+                f"task.{name}", "cannot be the same for all occurrences; use delay_ms or task_timeout_ms"
+            )
+    try:
+        submission.check(request.task, payload, limits)
+        refusal = submission.refusal_if_new(request.task)
+    except InvalidValue as error:
+        refusal = error
+    if refusal is not None:
+        raise InvalidValue(f"task.{refusal.path}", refusal.reason)
+    template = msgspec.json.encode(request.task)
+    return {
+        "cron": None if request.cron is UNSET else " ".join(request.cron.split()),
+        "zone": None if request.cron is UNSET else request.zone or "UTC",
+        "every_ms": request.every_ms or None,
+        "catch_up": request.catch_up.value,
+        "catch_up_limit": request.catch_up_limit,
+        "overlap": request.overlap.value,
+        "handler": request.task.handler,
+        "template": template.decode(),
+        "template_bytes": len(template),
+        "template_sha256": submission.digest(request.task, payload),
+    }
+
+
+def rule_of(row: Mapping[str, Any]) -> Rule:
+    """Return the times of a stored schedule."""
+    if row["cron"] is not None:
+        return Cron(row["cron"], row["zone"])
+    return Interval(timedelta(milliseconds=row["every_ms"]), row["next_at"])
+
+
+def due_times(rule: Rule, next_at: datetime, now: datetime) -> tuple[int, list[datetime], datetime]:
+    """Return at most WALK due times, with the number of those before them and the first time after them."""
+    earlier, times = 0, list[datetime]()
+    if isinstance(rule, Interval):
+        earlier = max(0, (now - next_at) // rule.step + 1 - WALK)
+        next_at += earlier * rule.step
+    while next_at <= now and len(times) < WALK:
+        times.append(next_at)
+        next_at = rule.after(next_at)
+    return earlier, times, next_at
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turn:
+    """What to do with a due schedule. Each occurrence before `next_at` is in `run`, or counted as skipped.
+
+    `due_at` is the time of its next turn, and `walked` a measure of the work for this one.
+    """
+
+    run: Sequence[datetime]
+    missed: int
+    overlap: int
+    next_at: datetime
+    due_at: datetime
+    walked: int
+
+
+def turn(row: Mapping[str, Any], now: datetime, *, busy: bool, room: int) -> Turn:
+    """Decide on at most `room` tasks for a due schedule. It is `busy` while its last task is open."""
+    earlier, times, following = due_times(rule_of(row), row["next_at"], now)
+    late = now - row["next_at"] > ON_TIME
+    kept = _caught_up(row, times, now) if late else times
+    missed, overlap, due_at = earlier + len(times) - len(kept), 0, now
+    if following <= now:
+        room = 0  # the latest ones are not known yet
+    elif row["overlap"] == Overlap.SKIP and late and row["catch_up"] == CatchUp.ALL:
+        # One after the other. If they were skipped, nothing would be caught up.
+        room, due_at = int(not busy), now + _WAIT_FOR_TASK
+    elif row["overlap"] == Overlap.SKIP:
+        allowed = [] if busy else kept[-1:]
+        overlap, kept = len(kept) - len(allowed), allowed
+    next_at = kept[room] if len(kept) > room else following
+    # A schedule that is still due goes behind the others.
+    due_at = max(due_at, next_at)
+    return Turn(run=kept[:room], missed=missed, overlap=overlap, next_at=next_at, due_at=due_at, walked=len(times))
+
+
+def _caught_up(row: Mapping[str, Any], times: list[datetime], now: datetime) -> list[datetime]:
+    if row["catch_up"] == CatchUp.ALL:
+        return times[-row["catch_up_limit"] :]
+    if row["catch_up"] == CatchUp.NONE and now - times[-1] > (TOLERATED if len(times) == 1 else ON_TIME):
+        return []
+    return times[-1:]

@@ -1,0 +1,167 @@
+"""Turn due occurrences into tasks. Every node does this; they skip each other's locked rows.
+
+The ledger creates a task in the transaction that moves its schedule on, so after any failure both have happened or
+neither. This needs no receipt. So nobody can block an occurrence by using its key first, and queues can have schedules
+of the same name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from orbit.mysql.errors import DatabaseError, Kind
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.schedules import Overlap
+from orbit.protocol.http.tasks import OVER, SubmitTask
+from orbit.protocol.json.values import format_time, new_ids
+from orbit.runtime.logs import get_logger
+from orbit.server.decide import schedule as decide
+from orbit.server.records import schedules as sql
+from orbit.server.records.ledger import Ledger, NewTask
+from orbit.server.services.responses import named
+from orbit.server.wake import schedules_key
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from orbit.mysql.transaction import Transaction
+    from orbit.server.platform import Platform
+
+_log: Final = get_logger(__name__)
+
+_PAGE: Final = 1_000
+_BATCH: Final = 250
+"""The most schedules, and the most tasks, in one transaction."""
+_BATCH_BYTES: Final = 1024 * 1024
+_SIDE_BY_SIDE: Final = 2
+"""The database writes one batch while this process prepares another."""
+_NO_FAULT_OF_A_ROW: Final = frozenset({Kind.RETRY, Kind.RECONNECT, Kind.UNCONFIRMED})
+_REST_S: Final = 3_600.0
+
+
+def task_of(row: Mapping[str, Any], key: str, task_id: str) -> NewTask:
+    """Return a task of a schedule. Its template has passed the checks of a submission."""
+    return NewTask(
+        task_id=task_id,
+        namespace_id=row["namespace_id"],
+        application_id=row["application_id"],
+        request=msgspec.json.decode(row["template"], type=SubmitTask),
+        key=key,
+    )
+
+
+async def keep_firing(platform: Platform) -> None:
+    """Fire schedules until cancelled. It asks the database only after the lookout has seen that one is nearly due."""
+    wait_s = _REST_S
+    with platform.wake.watch(schedules_key()) as watch:
+        while True:
+            await watch.wait(wait_s)
+            watch.arm()
+            try:
+                wait_s = await fire_due(platform)
+            except DatabaseError:
+                wait_s = _REST_S  # the sweeper reports outages
+
+
+async def fire_due(platform: Platform) -> float:
+    """Give one page of due schedules a turn. Return the seconds until the next call. Raises NotCommitted."""
+    upcoming = await platform.pool.read(
+        lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE}), budget_s=platform.limits.transaction_s
+    )
+    batches = _batches([(one, queue_id, size) for one, queue_id, size, due_at, now in upcoming if due_at <= now])
+
+    async def take_batches() -> int:
+        return sum([await _fire(platform, *batch) for batch in batches])
+
+    async with asyncio.TaskGroup() as group:
+        moved = [group.create_task(take_batches()) for _ in range(_SIDE_BY_SIDE)]
+    if any(one.result() for one in moved):
+        return 0
+    return next(((due_at - now).total_seconds() for *_, due_at, now in upcoming if due_at > now), _REST_S)
+
+
+def _batches(due: Sequence[tuple[str, str, int]]) -> Iterator[tuple[str, list[str]]]:
+    filling: dict[str, list[str]] = {}
+    sizes: Counter[str] = Counter()
+    for schedule_id, queue_id, size in due:
+        filling.setdefault(queue_id, []).append(schedule_id)
+        sizes[queue_id] += size
+        if len(filling[queue_id]) == _BATCH or sizes[queue_id] >= _BATCH_BYTES:
+            del sizes[queue_id]
+            yield queue_id, filling.pop(queue_id)
+    yield from filling.items()
+
+
+async def _fire(platform: Platform, queue_id: str, ids: Sequence[str]) -> int:
+    """Return how many of these schedules have moved on. A batch that fails is halved until the cause is alone."""
+    try:
+        turns = await platform.pool.run_again(
+            lambda tx: _take_turns(platform, tx, queue_id, ids), budget_s=platform.limits.transaction_s
+        )
+    except DatabaseError as error:
+        if error.errno is None or error.kind in _NO_FAULT_OF_A_ROW:
+            _log.warning("schedules delayed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            return 0
+        reason = f"the database refused the task with error {error.errno}"
+    except InvalidValue as error:
+        reason = str(error)
+    except Exception as error:  # noqa: BLE001 - it must not stop other schedules; its text could show a payload
+        reason = f"the task could not be made: {type(error).__name__}"
+    else:
+        for one in turns:
+            platform.tally.occurrences.update(submitted=len(one.run), missed=one.missed, overlap=one.overlap)
+        return len(turns)
+    if half := len(ids) // 2:
+        return await _fire(platform, queue_id, ids[:half]) + await _fire(platform, queue_id, ids[half:])
+    _log.warning("schedule failed", schedule_id=ids[0], queue_id=queue_id, reason=reason)
+    with suppress(DatabaseError):  # it stays due, which the lookout notices
+        await platform.pool.run_again(
+            lambda tx: tx.execute(sql.POSTPONE, {"id": ids[0], "last_error": reason}),
+            budget_s=platform.limits.transaction_s,
+        )
+    return 0
+
+
+async def _take_turns(platform: Platform, tx: Transaction, queue_id: str, ids: Sequence[str]) -> list[decide.Turn]:
+    lock = sql.LOCK_FREE, {"schedule_ids": ids}
+    ledger, (locked,) = await Ledger.open_with(tx, platform.wake, queue_id, then=[lock])
+    rows = [row for row in named(sql.COLUMNS, locked.rows) if row["due_at"] <= ledger.now]
+    busy = await _open_tasks(tx, rows)
+    # Tasks of the same time are started in the order of their ids.
+    task_ids = sorted(new_ids(_BATCH), reverse=True)
+    turns: list[decide.Turn] = []
+    size = walked = 0
+    for row in sorted(rows, key=lambda one: one["due_at"]):
+        room = min(len(task_ids), 1 + (_BATCH_BYTES - size) // row["template_bytes"])
+        if room <= 0 or walked >= decide.WALK:
+            break
+        turn = decide.turn(row, ledger.now, busy=row["last_task_id"] in busy, room=room)
+        changed = {
+            "schedule_id": row["schedule_id"],
+            "next_at": turn.next_at,
+            "due_at": turn.due_at,
+            "last_error": None,
+            "skipped_missed": row["skipped_missed"] + turn.missed,
+            "skipped_overlap": row["skipped_overlap"] + turn.overlap,
+        }
+        for planned in turn.run:
+            task = await ledger.create(task_of(row, f"{row['name']}@{format_time(planned)}", task_ids.pop()))
+            changed |= {"last_task_id": task["task_id"], "last_run_at": planned}
+            ledger.wake_queue()
+        ledger.batch.add(sql.UPDATE, changed)
+        turns.append(turn)
+        size += len(turn.run) * row["template_bytes"]
+        walked += turn.walked
+    return turns
+
+
+async def _open_tasks(tx: Transaction, rows: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Return the last tasks that are still open. One that retention has removed is not."""
+    last = [row["last_task_id"] for row in rows if row["overlap"] == Overlap.SKIP and row["last_task_id"]]
+    found = await tx.fetch(sql.TASK_STATES, {"task_ids": last}) if last else ()
+    return {task_id for task_id, state in found if state not in OVER}

@@ -1,0 +1,200 @@
+"""Schedules through HTTP, with a node that fires them. Time passes by moving a schedule back."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from orbit.mysql.statement import Statement
+from orbit.protocol.json.values import format_time
+from orbit.protocol.limits import Limits
+from orbit.server.records import depths, news
+from orbit.server.records import schedules as sql
+from orbit.server.run.monitor import Monitor
+from orbit.server.services.schedules.fire import fire_due
+from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
+from tests.support.platform.rows import DEADLINE_S, rows
+from tests.support.processes.scraped import Scraped
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    import httpx
+
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Transaction
+
+HOUR = timedelta(hours=1)
+
+
+@pytest.fixture(autouse=True)
+async def _removed(node: Node, api: Api) -> AsyncIterator[None]:
+    yield
+    await rows(node, "DELETE FROM schedules WHERE queue_id = :id", id=api.queue_id)
+
+
+async def declare(api: Api, name: str = "report", **given: Any) -> httpx.Response:
+    timing = {} if "cron" in given else {"every_ms": 3_600_000}
+    body = timing | given | {"task": api.task(**given.get("task", {}))}
+    return await api.http.put(f"/v1/schedules/{name}", json=body)
+
+
+async def show(api: Api, name: str = "report") -> Any:
+    return (await api.http.get(f"/v1/schedules/{name}")).json()
+
+
+async def let_pass(node: Node, api: Api, hours: int) -> None:
+    back = "next_at = next_at - INTERVAL :hours HOUR, due_at = due_at - INTERVAL :hours HOUR"
+    await rows(node, f"UPDATE schedules SET {back} WHERE queue_id = :id", id=api.queue_id, hours=hours)
+    due = "SELECT 1 FROM schedules WHERE queue_id = :id AND due_at <= UTC_TIMESTAMP(6)"
+    async with asyncio.timeout(DEADLINE_S):
+        while await rows(node, due, id=api.queue_id):
+            await asyncio.gather(fire_due(node.platform), fire_due(node.platform))
+
+
+async def keys(node: Node, api: Api) -> list[str]:
+    found = await rows(node, "SELECT operation_key FROM tasks WHERE queue_id = :id ORDER BY 1", id=api.queue_id)
+    return [key for (key,) in found]
+
+
+async def test_a_node_makes_the_task_of_the_template_by_itself(api: Api) -> None:
+    template = {"priority": 7, "labels": {"a": "ü'%"}, "payload": [2**70, "\\ %s"], "concurrency_key": "k"}
+    await declare(api, every_ms=1_000, task=template)
+    async with asyncio.timeout(DEADLINE_S):
+        while "last_task_id" not in (schedule := await show(api)):
+            await asyncio.sleep(0.05)
+    task = (await api.cancel(schedule["last_task_id"])).json()
+    assert task.items() >= (template | {"key": f"report@{schedule['last_run_at']}", "state": "CANCELLED"}).items()
+    assert datetime.fromisoformat(task["created_at"]) >= datetime.fromisoformat(schedule["last_run_at"])
+
+
+async def test_only_changes_change_a_schedule_and_are_audited(node: Node, api: Api) -> None:
+    assert (await declare(api, "report?only=update")).status_code == 404
+    answers = await asyncio.gather(*(declare(api, "report?only=create") for _ in range(4)))
+    assert sorted(one.status_code for one in answers) == [200, 200, 200, 201]
+    assert len({one.text for one in answers}) == 1
+    assert (await declare(api, "report?only=create", overlap="ALLOW")).status_code == 409
+    assert (await declare(api, task={"payload": 2})).json()["next_times"] == answers[0].json()["next_times"]
+
+    for _ in range(2):
+        await api.http.post("/v1/schedules/report/pause")
+        assert (await declare(api, cron="@yearly", zone="Asia/Tokyo")).json()["paused"]
+    await let_pass(node, api, 20_000)
+    await api.http.post("/v1/schedules/report/resume")
+    await let_pass(node, api, 0)
+    assert [one[4:] for one in (await show(api))["next_times"]] == ["-12-31T15:00:00Z"] * 5
+    assert await keys(node, api) == []
+
+    assert [(await api.http.delete("/v1/schedules/report")).json()["deleted"] for _ in range(2)] == [True, False]
+    noted = await rows(node, "SELECT action FROM audit WHERE queue_id = :id ORDER BY audit_no", id=api.queue_id)
+    assert noted[2:] == [(f"schedule.{one}",) for one in ("create", "update", "pause", "update", "resume", "delete")]
+
+
+async def test_a_wrong_definition_is_refused_with_its_field(api: Api) -> None:
+    wrong: list[tuple[str, dict[str, Any]]] = [
+        *(("cron", {"cron": one}) for one in (" ", "61 * * * *", "* * * * * *", "0 0 30 2 *", "0 0 */31 2 1#2")),
+        ("cron", {"cron": "*/30 2 * 3 0L", "zone": "Europe/Berlin"}),
+        ("cron", {"cron": "@daily", "every_ms": 1_000}),
+        *(("zone", {"cron": "@daily", "zone": one}) for one in ("Europe", "Berlin", "../UTC", "localtime")),
+        ("zone", {"zone": "UTC"}),
+        ("every_ms", {"every_ms": 999}),
+        ("task.task_timeout_ms", {"task": {"task_timeout_ms": 1}}),
+        ("task.retry.max_delay_ms", {"task": {"retry": {"max_delay_ms": 1}}}),
+        ("task.not_before", {"task": {"not_before": "2030-01-01T00:00:00Z"}}),
+    ]
+    before = (await declare(api)).json()
+    for field, given in wrong:
+        for name in ("report", "new"):
+            answer = await declare(api, name, **given)
+            assert (answer.status_code, answer.json()["message"].split(":")[0]) == (400, field), given
+    assert await show(api) == before
+    assert (await show(api, "new"))["code"] == "NOT_FOUND"
+
+
+async def test_catching_up_takes_several_transactions_and_no_key_is_in_its_way(node: Node, api: Api) -> None:
+    made = await declare(api, catch_up="ALL", catch_up_limit=300, overlap="ALLOW")
+    first = datetime.fromisoformat(made.json()["next_at"])
+    expected = [f"report@{format_time(first - back * HOUR)}" for back in range(300, 0, -1)]
+    await api.submit(expected[-1], handler="another")
+    await let_pass(node, api, 9_000)
+    assert await keys(node, api) == [*expected, expected[-1]]
+    assert (await show(api))["skipped"] == {"missed": 8_700, "overlap": 0}
+
+
+async def test_an_open_task_skips_occurrences_but_one_that_ended_or_is_gone_does_not(node: Node, api: Api) -> None:
+    await declare(api)
+    ran = [await api.http.post("/v1/schedules/report/run", headers={"Idempotency-Key": "now"}) for _ in range(2)]
+    assert [one.status_code for one in ran] == [201, 200]
+    await let_pass(node, api, 1)
+    assert await keys(node, api) == ["now"]
+    await api.cancel(ran[1].json()["task"]["task_id"])
+    await let_pass(node, api, 1)
+    await rows(node, "UPDATE schedules SET last_task_id = REPEAT('0', 32) WHERE queue_id = :id", id=api.queue_id)
+    await let_pass(node, api, 1)
+    assert len(await keys(node, api)) == 3
+    assert (await show(api))["skipped"] == {"missed": 0, "overlap": 1}
+
+
+@pytest.mark.parametrize(
+    ("damage", "reason"),
+    [("cron = '@daily', zone = 'Atlantis'", "zone"), (f"skipped_missed = {2**63 - 1}", "1264")],
+    ids=["in the node", "in the database"],
+)
+async def test_a_schedule_that_fails_rests_and_stops_no_other(node: Node, api: Api, damage: str, reason: str) -> None:
+    for name in "abcde":
+        await declare(api, name)
+    change = "UPDATE schedules SET {} WHERE queue_id = :id AND name = 'c'"
+    await rows(node, change.format(damage), id=api.queue_id)
+    await let_pass(node, api, 2)
+    assert [key[0] for key in await keys(node, api)] == list("abde")
+    assert reason in (await show(api, "c"))["last_error"]
+    metrics = Scraped((await Monitor(node.platform, node.app.state.sweeper).metrics()).body.decode())
+    assert metrics["orbit_schedules_failing"] == 1
+    assert metrics["orbit_schedule_occurrences_total", "missed"] >= 4
+
+    await rows(node, change.format("cron = NULL, skipped_missed = 0, due_at = next_at"), id=api.queue_id)
+    await let_pass(node, api, 0)
+    assert [key[0] for key in await keys(node, api)] == list("abcde")
+    assert "last_error" not in await show(api, "c")
+
+
+async def test_applications_share_a_queues_limit_but_no_schedules(
+    platform_dsn: DSN, credentials: dict[str, Any]
+) -> None:
+    neighbour = await fresh_credentials(platform_dsn, namespace=credentials["namespace"])
+    async with (
+        running_node(platform_dsn, limits=Limits(schedules_per_queue=3)) as node,
+        Api(node.base_url, credentials) as api,
+        Api(node.base_url, neighbour) as other,
+    ):
+        await declare(other, "theirs")
+        answers = await asyncio.gather(*(declare(api, name) for name in "abcd"))
+        assert [one.json()["code"] for one in answers if one.is_error] == ["RESOURCE_EXHAUSTED"] * 2
+        assert (await show(api, "theirs"))["code"] == "NOT_FOUND"
+        first = (await api.http.get("/v1/schedules?limit=1")).json()
+        rest = (await api.http.get("/v1/schedules", params={"after": first["next"]})).json()
+        listed = [one["name"] for one in first["schedules"] + rest["schedules"]]
+        assert listed == [one.json()["name"] for one in answers if one.is_success]
+
+
+async def test_no_frequent_query_reads_the_schedules_that_rest(node: Node, api: Api) -> None:
+    await declare(api)
+    copied = ", ".join({"schedule_id": "LPAD(n, 32, 0)", "name": "n"}.get(one, one) for one in sql.COLUMNS)
+    numbers = "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 999)"
+    copy = f"INSERT INTO schedules {numbers} SELECT {copied} FROM schedules, numbers WHERE queue_id = :id"
+    await rows(node, copy, id=api.queue_id)
+    values: dict[str, Any] = {"queue_id": api.queue_id, "after": "5", "page": 10}
+
+    async def reads(tx: Transaction) -> int:
+        return sum(int(count) for _, count in await tx.fetch(Statement("SHOW SESSION STATUS LIKE 'Handler_read%%'")))
+
+    async def check(tx: Transaction) -> None:
+        for one in (news.NEWS, depths.SCHEDULES, sql.UPCOMING, sql.OF_QUEUE, sql.LOCK, sql.LOCK_FREE):
+            before = await reads(tx)
+            await tx.fetch(one, {name: values.get(name, "1") for name in one.names})
+            assert await reads(tx) - before < 100, one.text
+
+    await node.platform.pool.run(check, budget_s=DEADLINE_S)
