@@ -11,6 +11,7 @@ from orbit.cli.lazy import Lazy, LazyGroup
     cls=LazyGroup,
     lazy={
         "task": Lazy("orbit.cli.task:task", "Submit, show, watch, list, cancel, resolve and retry tasks."),
+        "schedule": Lazy("orbit.cli.schedule:schedule", "Submit tasks at cron times or at fixed intervals."),
         "queue": Lazy("orbit.cli.queue:queue", "Show, pause, resume and limit queues."),
         "sub": Lazy("orbit.cli.sub:sub", "Manage subscriptions and their deliveries."),
         "worker": Lazy("orbit.cli.worker:worker", "Run the handlers of a WorkerRunner until SIGTERM or SIGINT."),
@@ -26,8 +27,8 @@ from orbit.cli.lazy import Lazy, LazyGroup
 def main() -> None:
     """Use an Orbit platform, or run one.
 
-    task, queue, sub and worker connect to the platform at ORBIT_URL with the credentials in ORBIT_CREDENTIALS_FILE.
-    ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. Commands print tables in a terminal, and otherwise
-    one line for each object. Programs should use --json. The exit code is 1 if the platform refuses or does not answer,
-    and 2 for a wrong command or setting.
+    task, schedule, queue, sub and worker connect to the platform at ORBIT_URL with the credentials in
+    ORBIT_CREDENTIALS_FILE. ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. Commands print tables in a
+    terminal, and otherwise one line for each object. Programs should use --json. The exit code is 1 if the platform
+    refuses or does not answer, and 2 for a wrong command or setting.
     """

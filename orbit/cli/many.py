@@ -19,7 +19,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.http.patterns import in_words
 from orbit.protocol.json import strict
 from orbit.protocol.json.typed import located, typed_id, typed_time
-from orbit.protocol.json.values import parse_key
+from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import (
     HTTPError,
     InvalidRequest,
@@ -35,6 +35,7 @@ from orbit.terminal.lines import Members, printable, word
 from orbit.terminal.printer import Printer
 
 _PAYLOAD_BYTES: Final = Limits().payload_bytes
+_START: Final = ("delay_ms", "not_before")
 _AGAIN: Final = "You can run the same command again: tasks that were accepted are not submitted twice"
 
 
@@ -51,7 +52,7 @@ def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
     """Convert the members of a task. Raises InvalidRequest."""
     clean = dict(members)
     try:
-        for name, read in (("latest_start_at", typed_time), ("queue_id", typed_id)):
+        for name, read in (("latest_start_at", typed_time), ("not_before", typed_time), ("queue_id", typed_id)):
             if isinstance(text := clean.get(name), str):
                 clean[name] = read(text, name)
         # Exports write 3 as 3.0 or "3". The payload is not converted.
@@ -64,7 +65,13 @@ def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
         raise InvalidRequest(f"payload: must not exceed {_PAYLOAD_BYTES} bytes")
     if task.retry.max_delay_ms < task.retry.initial_delay_ms:
         raise InvalidRequest("retry.max_delay_ms (--max-retry-delay): is less than initial_delay_ms (--retry-delay)")
-    return task
+    if task.not_before:
+        if task.delay_ms:
+            raise InvalidRequest("not_before: cannot be given together with delay_ms")
+        if task.latest_start_at and parse_time(task.not_before, "") >= parse_time(task.latest_start_at, ""):
+            raise InvalidRequest("not_before (--not-before): must be before latest_start_at (--latest-start)")
+    # An older platform does not know the member.
+    return msgspec.structs.replace(task, delay_ms=msgspec.UNSET) if task.delay_ms == 0 else task
 
 
 def warn_of_single_attempt(tasks: Iterable[SubmitTask]) -> bool:
@@ -153,7 +160,7 @@ def _wanted(entry: Entry, defaults: Mapping[str, strict.Value]) -> _Wanted:
             raise InvalidRequest("must be an object with an operation_key")
         key = _key(line.pop("operation_key"))
         parse_key(key, "operation_key")
-        return _Wanted(number, key, task_of(_merged(defaults, line)))
+        return _Wanted(number, key, task_of(merged(defaults, line)))
     except InvalidJSON as error:
         reason = located(error, content, number)
     except (InvalidRequest, InvalidValue) as error:
@@ -170,15 +177,17 @@ def _key(given: strict.Value) -> str:
     return digits.decode()
 
 
-def _merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value]) -> dict[str, strict.Value]:
+def merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value]) -> dict[str, strict.Value]:
     """Complete a line with the defaults, also inside `retry` and `labels`."""
+    if any(line.get(name) is not None for name in _START):
+        defaults = {name: value for name, value in defaults.items() if name not in _START}
     # Exports write null for an empty cell.
-    merged = {**defaults, **{name: value for name, value in line.items() if value is not None or name == "payload"}}
+    whole = {**defaults, **{name: value for name, value in line.items() if value is not None or name == "payload"}}
     for name in ("retry", "labels"):
         usual, own = defaults.get(name), line.get(name)
         if isinstance(usual, dict) and isinstance(own, dict):
-            merged[name] = usual | {member: value for member, value in own.items() if value is not None}
-    return merged
+            whole[name] = usual | {member: value for member, value in own.items() if value is not None}
+    return whole
 
 
 def _shown(one: _Wanted, result: SubmitResult) -> Members:

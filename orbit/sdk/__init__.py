@@ -24,6 +24,17 @@ from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
+from orbit.protocol.http.schedules import (
+    CatchUp,
+    DeclareSchedule,
+    Overlap,
+    Schedule,
+    ScheduleDeleted,
+    SchedulePage,
+    ScheduleSummary,
+    Skipped,
+    TaskTemplate,
+)
 from orbit.protocol.http.tasks import (
     Binding,
     CreateSubscription,
@@ -93,6 +104,7 @@ from orbit.sdk.runner.counts import RunnerCounts
 from orbit.sdk.runner.handlers import Cancelled, StopReason, TaskContext, WorkerCancelled, WorkerFailure
 from orbit.sdk.runner.health import Health
 from orbit.sdk.runner.service import WorkerRunner
+from orbit.sdk.schedules import Occurrence
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.worker.connection import (
     WorkerConnection,
@@ -118,11 +130,13 @@ __all__ = [
     "Cancellation",
     "Cancelled",
     "Capability",
+    "CatchUp",
     "Checkpoint",
     "ClientCertificate",
     "ConsumerCounts",
     "CreateSubscription",
     "Credentials",
+    "DeclareSchedule",
     "Delivery",
     "DeliveryPage",
     "DeliveryRecord",
@@ -151,10 +165,12 @@ __all__ = [
     "Limits",
     "NoAnswer",
     "NotSent",
+    "Occurrence",
     "Operation",
     "OrbitClient",
     "OrbitError",
     "Outcome",
+    "Overlap",
     "ProtocolMismatch",
     "ProxyError",
     "Queue",
@@ -170,8 +186,13 @@ __all__ = [
     "ResolveTask",
     "RetryPolicy",
     "RunnerCounts",
+    "Schedule",
+    "ScheduleDeleted",
+    "SchedulePage",
+    "ScheduleSummary",
     "Secret",
     "SessionRefused",
+    "Skipped",
     "StopReason",
     "SubmitResult",
     "SubmitTask",
@@ -188,6 +209,7 @@ __all__ = [
     "TaskState",
     "TaskSubmitted",
     "TaskSummary",
+    "TaskTemplate",
     "Timing",
     "TraceContext",
     "TransportError",

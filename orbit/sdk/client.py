@@ -9,8 +9,6 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from msgspec import UNSET, Raw
-
 from orbit import tracing
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
@@ -25,9 +23,7 @@ from orbit.protocol.http.tasks import (
     Queue,
     QueueLimits,
     QueuePage,
-    RecoverySafety,
     ResolveTask,
-    RetryPolicy,
     SubmitTask,
     Subscription,
     SubscriptionPage,
@@ -39,7 +35,7 @@ from orbit.protocol.http.tasks import (
 from orbit.protocol.json.values import format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
-from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
+from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.handle import TaskHandle
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.credentials import Credentials
@@ -48,8 +44,9 @@ from orbit.sdk.http.paths import checked_id, path_of, query_of
 from orbit.sdk.http.tasks import SubmitResult, TaskCalls
 from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
+from orbit.sdk.schedules import ScheduleMethods
 from orbit.sdk.session.channel import Channel
-from orbit.sdk.usercode.results import Unfit, payload_of
+from orbit.sdk.submission import task_of
 from orbit.sdk.worker.connection import WorkerConnection, WorkerRegistration
 
 _task = partial(path_of, "task")
@@ -65,10 +62,10 @@ def new_operation_key() -> str:
     return new_id()
 
 
-class OrbitClient:
+class OrbitClient(ScheduleMethods):
     """A client for one platform and one queue. Use it in one event loop: `async with OrbitClient(url, credentials)`.
 
-    Only `submit` and its TaskHandle repeat calls by themselves. For all other methods, the caller decides: if
+    Only `submit`, its TaskHandle and `schedule` repeat calls by themselves. Elsewhere, the caller decides: if
     `outcome_unknown` of a TransportError or HTTPError is true, the call may have been carried out. A call that changes
     something has an operation key as its first argument, or is safe to repeat without one. Create the key once for each
     operation, outside any retry loop, and store it with the arguments.
@@ -155,6 +152,8 @@ class OrbitClient:
         concurrency_key: str | None = None,
         timeout_s: float = 3_600,
         attempt_timeout_s: float = 300,
+        delay_s: float = 0,
+        not_before: datetime | None = None,
         patience_s: float = 30,
     ) -> TaskHandle:
         """Submit a task to the credentials' queue. Return a handle to wait for its result.
@@ -165,27 +164,28 @@ class OrbitClient:
         platform retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
 
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
+        `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then.
 
         If the platform does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
         """
         name = new_operation_key() if key is None else key
-        try:
-            task = SubmitTask(
-                queue_id=self.credentials.queue_id,
-                handler=handler,
-                handler_version=version,
-                payload_version=payload_version,
-                payload=Raw(payload_of(payload)),
-                recovery_safety=RecoverySafety.IDEMPOTENT if idempotent else RecoverySafety.RECONCILE_ONLY,
-                task_timeout_ms=round(timeout_s * 1000),
-                retry=RetryPolicy(max_attempts=max_attempts, attempt_timeout_ms=round(attempt_timeout_s * 1000)),
-                priority=priority,
-                concurrency_key=UNSET if concurrency_key is None else concurrency_key,
-                labels=labels or UNSET,
-            )
-        except Unfit as error:
-            raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
+        task = task_of(
+            self.credentials.queue_id,
+            handler,
+            payload,
+            labels=labels,
+            version=version,
+            payload_version=payload_version,
+            max_attempts=max_attempts,
+            idempotent=idempotent,
+            priority=priority,
+            concurrency_key=concurrency_key,
+            timeout_s=timeout_s,
+            attempt_timeout_s=attempt_timeout_s,
+            delay_s=delay_s,
+            not_before=not_before,
+        )
         self._tasks.warn_of_single_attempt(task)
         with tracing.submission(task.queue_id, handler):
             accepted = await patiently(lambda: self._tasks.submit(name, task), patience_s)
@@ -346,7 +346,7 @@ class OrbitClient:
     ) -> ReplayPage:
         """Return one page of the ids of events that `read_events` can read, oldest first. Safe to repeat."""
         task_id = task_id and checked_id(task_id, "task_id")
-        query = query_of(source=source, since=since and format_time(since), task_id=task_id, after=after)
+        query = query_of(source=source, since=format_time(since) if since else None, task_id=task_id, after=after)
         return await self._http.call("GET", f"{_subscription(subscription_id)}/events", ReplayPage, query=query)
 
     async def read_events(self, subscription_id: str, event_ids: Iterable[str]) -> EventTexts:

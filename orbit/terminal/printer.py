@@ -62,6 +62,6 @@ class Printer:
         finally:
             self._rows = None
             if rows:
-                write_lines(table(rows, shutil.get_terminal_size().columns))
+                write_lines(table(rows, shutil.get_terminal_size().columns, self._first))
         if nothing and not rows and self._for_people:
             click.echo(nothing, err=True)

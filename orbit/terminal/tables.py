@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import tabulate
@@ -16,12 +16,14 @@ _GAP: Final = 2
 tabulate.MIN_PADDING = 0  # otherwise, a column is wider than its name
 
 
-def table(objects: Sequence[Members], width: int) -> str:
+def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -> str:
     """Format objects as a table with their names as its head. Columns that do not fit into the width are left out.
 
-    The first members are the most important ones, so the last columns are left out first.
+    The first members are the most important ones, so the last columns are left out first. The names in `first`
+    keep their place even if only a later object has them.
     """
-    names = list(dict.fromkeys(name for one in objects for name in one))
+    present = dict.fromkeys(name for one in objects for name in one)
+    names = [name for name in dict.fromkeys(first) | present if name in present]
     rows = [[plain(one[name]) if name in one else "" for name in names] for one in objects]
     widths = [min(max(map(len, column)), WRAPPED) for column in zip(*rows, strict=True)]
     fitting = 0

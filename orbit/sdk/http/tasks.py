@@ -115,11 +115,12 @@ class TaskCalls:
         await self._reads.drained()
 
     def _entry(self, operation_key: str, task: SubmitTask) -> _Entry:
-        if task.latest_start_at is not UNSET:
-            try:
-                task = structs.replace(task, latest_start_at=typed_time(task.latest_start_at, "latest_start_at"))
-            except InvalidValue as error:
-                raise InvalidRequest(str(error)) from None
+        for name, time in (("latest_start_at", task.latest_start_at), ("not_before", task.not_before)):
+            if time is not UNSET:
+                try:
+                    task = structs.replace(task, **{name: typed_time(time, name)})
+                except InvalidValue as error:
+                    raise InvalidRequest(str(error)) from None
         content = to_json(task)
         if len(content) > self._size_bytes:
             raise InvalidRequest(f"task: is larger than {self._size_bytes} bytes")

@@ -73,6 +73,7 @@ async def scene(node: Node, api: Api, credentials: dict[str, Any], tmp_path: Pat
             reviewed = await floor.under_review()
         delivery = (await client.list_deliveries(subscription_id)).deliveries[0]
         task_id = (await client.submit_task(new_id(), task(client))).task.task_id
+        await client.schedule("daily", "h", 1, every_s=86_400)
         yield Scene(node, relay, client, task_id, reviewed.task.task_id, subscription_id, delivery.delivery_id)
 
 
@@ -99,6 +100,7 @@ OPERATIONS: Final[dict[str, Callable[[Scene, str], Awaitable[Any]]]] = {
         key, CreateSubscription(queue_id=on.client.credentials.queue_id, event_types=[EventType.FAILED])
     ),
     "pause_subscription": lambda on, _: on.client.pause_subscription(on.subscription_id),
+    "run_schedule": lambda on, key: on.client.run_schedule(key, "daily"),
     "grant": lambda on, key: on.client.grant(key, on.delivery_id, 3),
 }
 REPEATABLE: Final = {
@@ -106,6 +108,11 @@ REPEATABLE: Final = {
     "rebind_subscription",
     "resume_subscription",
     "set_subscription_window",
+    "schedule",
+    "declare_schedule",
+    "pause_schedule",
+    "resume_schedule",
+    "delete_schedule",
     "pause_queue",
     "resume_queue",
     "set_queue_limits",

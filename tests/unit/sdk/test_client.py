@@ -22,7 +22,7 @@ from orbit.protocol.http.tasks import (
     TaskState,
 )
 from orbit.protocol.json.values import Secret
-from orbit.sdk import Credentials, InvalidRequest, OrbitClient
+from orbit.sdk import Credentials, DeclareSchedule, InvalidRequest, OrbitClient
 
 ID = "0123456789abcdef0123456789abcdef"
 QUEUE = "a" * 32
@@ -54,7 +54,7 @@ SUBSCRIPTION = {
     "created_at": NOW,
     "updated_at": NOW,
 }
-BINDING = {"name": "shop", "database_id": ID, "location": ID, "handler": True}
+BINDING: dict[str, Any] = {"name": "shop", "database_id": ID, "location": ID, "handler": True}
 DELIVERY = {
     "delivery_id": ID,
     "subscription_id": ID,
@@ -85,6 +85,8 @@ SUBMITTED = {
     },
     "priority": 0,
 }
+DECLARED = {"task": SUBMITTED, "every_ms": 1_500, "catch_up": "LATEST", "catch_up_limit": 100, "overlap": "SKIP"}
+SCHEDULE = {**DECLARED, **SUMMARY, "name": "n", "paused": True, "skipped": {}, "next_times": []}
 SUBSCRIBE = CreateSubscription(queue_id=QUEUE, event_types=[EventType.FAILED])
 
 Call = Callable[[OrbitClient], Awaitable[Any]]
@@ -292,6 +294,63 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         {"deliveries": [DELIVERY], "next": ID},
     ),
+    "schedule": (
+        lambda client: client.schedule("n", "h", {"n": 1.1}, every_s=1.5),
+        "PUT",
+        "/v1/schedules/n",
+        DECLARED,
+        None,
+        SCHEDULE,
+    ),
+    "declare_schedule": (
+        lambda client: client.declare_schedule("n", DeclareSchedule(task=SUBMIT, every_ms=1_500), only="create"),
+        "PUT",
+        "/v1/schedules/n?only=create",
+        DECLARED,
+        None,
+        SCHEDULE,
+    ),
+    "get_schedule": (lambda client: client.get_schedule("n"), "GET", "/v1/schedules/n", None, None, SCHEDULE),
+    "list_schedules": (
+        lambda client: client.list_schedules(after="m", limit=7),
+        "GET",
+        "/v1/schedules?after=m&limit=7",
+        None,
+        None,
+        {"schedules": [SCHEDULE]},
+    ),
+    "pause_schedule": (
+        lambda client: client.pause_schedule("n"),
+        "POST",
+        "/v1/schedules/n/pause",
+        None,
+        None,
+        SCHEDULE,
+    ),
+    "resume_schedule": (
+        lambda client: client.resume_schedule("n"),
+        "POST",
+        "/v1/schedules/n/resume",
+        None,
+        None,
+        SCHEDULE,
+    ),
+    "run_schedule": (
+        lambda client: client.run_schedule("key", "n"),
+        "POST",
+        "/v1/schedules/n/run",
+        None,
+        "key",
+        {"task": TASK, "created": True},
+    ),
+    "delete_schedule": (
+        lambda client: client.delete_schedule("n"),
+        "DELETE",
+        "/v1/schedules/n",
+        None,
+        None,
+        {"deleted": True},
+    ),
     "grant": (
         lambda client: client.grant("key", ID, 3),
         "POST",
@@ -348,7 +407,7 @@ async def test_number_texts_of_payloads_travel_as_they_are() -> None:
 
 
 def test_the_operation_key_is_required_and_positional() -> None:
-    for name in ("submit_task", "resolve_task", "retry_task", "create_subscription", "grant"):
+    for name in ("submit_task", "resolve_task", "retry_task", "create_subscription", "grant", "run_schedule"):
         first = list(inspect.signature(getattr(OrbitClient, name)).parameters.values())[1]
         assert (first.name, first.kind, first.default) == (
             "operation_key",

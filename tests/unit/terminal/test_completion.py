@@ -20,7 +20,7 @@ echo "${{COMPREPLY[@]}}"
 @pytest.mark.parametrize(
     ("program", "word", "completed"),
     [
-        ("orbit", "s", "sub serve"),
+        ("orbit", "s", "schedule sub serve"),
         ("orbit-admin", "cre", "credentials"),
         ("orbit-sandbox", "r", "run"),
         ("receiver", "i", "init"),
@@ -49,6 +49,6 @@ def test_a_word_of_orbit_is_completed_without_the_servers_libraries() -> None:
         timeout=60,
         check=False,
     )
-    assert done.stdout.splitlines()[:2] == ["plain", "sub"]
+    assert done.stdout.splitlines()[:2] == ["plain", "schedule"]
     assert "orbit.cli.main" in done.stderr
     assert "uvloop" not in done.stderr

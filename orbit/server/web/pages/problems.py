@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 WAIT_S: Final = 300.0
 LATE_S: Final = 60.0
-"""The limits of the alerts OrbitTasksWait, OrbitDeliveriesWait and OrbitSweeperLate."""
+"""The limits of the alerts OrbitTasksWait, OrbitDeliveriesWait, OrbitSweeperLate and OrbitSchedulesStuck."""
 
 
 def problems(depths: Depths | None, *, stalled: bool) -> list[Problem]:
@@ -48,6 +48,26 @@ def problems(depths: Depths | None, *, stalled: bool) -> list[Problem]:
                 advice="Tasks of workers that have died are not given to others. Look for “sweeper” in the logs of the"
                 " nodes, and restart a node whose sweeper has stopped.",
                 section="OrbitSweeperLate",
+                urgent=True,
+            )
+        )
+    if depths.schedules_failing:
+        found.append(
+            Problem(
+                title="A schedule fails"
+                if depths.schedules_failing == 1
+                else f"{depths.schedules_failing:,} schedules fail",
+                advice="Orbit keeps trying, and the others go on. For the reason, open the queue and its schedules.",
+                section="OrbitSchedulesStuck",
+                urgent=True,
+            )
+        )
+    if depths.schedules_late_s > LATE_S:
+        found.append(
+            Problem(
+                title=f"Schedules are up to {span(depths.schedules_late_s)} late",
+                advice="No node has submitted their tasks. Look for “schedule” in the logs of the nodes.",
+                section="OrbitSchedulesStuck",
                 urgent=True,
             )
         )

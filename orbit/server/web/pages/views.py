@@ -15,11 +15,12 @@ from orbit.page.site import Content, Site
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.http.tasks import TaskState
-from orbit.protocol.json.values import format_time, parse_id, parse_time
+from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
 from orbit.server.records import browse
 from orbit.server.records.depths import MOST
 from orbit.server.records.keys import labels_of
+from orbit.server.services.schedules.manage import of_queue
 from orbit.server.web.pages.problems import problems
 from orbit.server.web.pages.timeline import DECISIONS, Attempt, end_of, lines
 
@@ -41,6 +42,7 @@ class Gone(Exception):
 
 ANSWER_S: Final = 2.0
 TASKS: Final = 50
+SCHEDULES: Final = 50
 
 _QUEUE: Final = ("name", "paused", "concurrency_limit", "start_limit", "start_window_ms", "retention_days")
 _TASK: Final = (
@@ -122,6 +124,8 @@ class Pages:
             return Content("keyed.html", {"key": key, "tasks": keyed})
         kind, one = found
         match kind:
+            case "queue" if request.query.get("view") == "schedules":
+                return await _schedules(tx, one, request.query.get("after", ""))
             case "queue":
                 return await self._queue(tx, one, request)
             case "subscription":
@@ -168,6 +172,18 @@ class Pages:
                 "newest": "at" not in request.query,
             },
         )
+
+
+async def _schedules(tx: Transaction, queue_id: str, after: str) -> Content:
+    found = await of_queue(tx, queue_id, after and parse_key(after, "after"), SCHEDULES + 1)
+    if more := len(found) > SCHEDULES:
+        # Applications can use the same name, and the next page begins after a name.
+        found = [one for one in found if one.name != found[-1].name] or found
+    queue = await _row(tx, browse.QUEUE, _QUEUE, queue_id)
+    return Content(
+        "schedules.html",
+        {"id": queue_id, "queue": queue, "schedules": found, "after": found[-1].name if more else None},
+    )
 
 
 async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) -> Content:

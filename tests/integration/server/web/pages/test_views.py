@@ -18,6 +18,7 @@ from orbit.mysql.statement import Statement
 from orbit.page.access import Access
 from orbit.protocol.json.values import new_id
 from orbit.runtime.monitor import Address
+from orbit.sdk import Credentials, OrbitClient, Secret
 from orbit.server.records import browse
 from orbit.server.run.monitor import Monitor
 from orbit.server.web.pages import views
@@ -107,6 +108,40 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         assert "invoice.send" in text
         assert f"orbit task resolve {task_id}" in text
         await browser.keep("task-page")
+
+
+async def test_a_queue_leads_to_all_its_schedules(
+    node: Node, platform_dsn: DSN, credentials: dict[str, Any], chromium: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(views, "SCHEDULES", 3)
+    own = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
+    async with (
+        OrbitClient(node.base_url, own) as client,
+        served(node, platform_dsn) as url,
+        watched(chromium) as browser,
+    ):
+        nightly = await client.schedule("nightly", "report.build", "Personal", cron="30 2 * * *", zone="Europe/Berlin")
+        for name in ("stock", "w" * 64, "yearly"):
+            await client.schedule(name, "stock.sync", 1, every_s=5_400)
+        await client.run_schedule("now", "nightly")
+        await client.pause_schedule("stock")
+        failing = "UPDATE schedules SET last_error = %s WHERE queue_id = %s AND name = 'nightly'"
+        platform_rows(platform_dsn, failing, BAD, own.queue_id)
+        await browser.open(url)
+        assert "A schedule fails" in await browser.text()
+        await browser.open(f"{url}/find?id={own.queue_id}")
+        await browser.page.get_by_role("link", name="Schedules").click()
+        await browser.page.wait_for_url("**view=schedules")
+        text = await browser.text()
+        for shown in (BAD, "30 2 * * * Europe/Berlin", nightly.next_times[0][:10], "paused", "1 h 30 min"):
+            assert shown in text
+        assert "Personal" not in text
+        assert "yearly" not in text
+        await browser.page.set_viewport_size({"width": 360, "height": 700})
+        assert await browser.overflow() == 0
+        await browser.page.get_by_role("link", name="More schedules").click()
+        await browser.page.get_by_text("yearly").wait_for()
+        await client.delete_schedule("nightly")
 
 
 async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(

@@ -23,8 +23,8 @@ def test_each_has_a_section_in_the_runbook_and_urgent_ones_come_first() -> None:
         for number in range(4)
     ]
     expired = SUBSCRIPTION._replace(pending_s=1000.0, deliveries=dict.fromkeys(DeliveryState, 1))
-    found = problems(Depths(late, [expired], 100.0), stalled=True)
-    assert [one.urgent for one in found] == [True] * 4 + [False] * 2
+    found = problems(Depths(late, [expired], 100.0, schedules_failing=2, schedules_late_s=100.0), stalled=True)
+    assert [one.urgent for one in found] == [True] * 6 + [False] * 2
     assert found[0].title == "8 tasks need a review"
     assert found[0].advice.startswith("In queue 0, queue 1 and 2 more. ")
     page = (ROOT / "docs/operations.md").read_text()

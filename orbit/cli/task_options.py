@@ -1,0 +1,91 @@
+"""The options that describe a task, for submissions and schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from typing import Any, Final
+
+import click
+
+from orbit.cli.documents import given
+from orbit.cli.run import F
+from orbit.protocol.http.tasks import DAY_MS, DELAY_MS_MAX, EXECUTION_MS_MIN
+from orbit.protocol.json import strict
+from orbit.sdk import RecoverySafety
+from orbit.terminal.durations import Duration, milliseconds
+
+
+def _duration(least_ms: int, most_ms: int = DAY_MS) -> Duration:
+    return Duration(timedelta(milliseconds=least_ms), timedelta(milliseconds=most_ms))
+
+
+_RETRY: Final = ("max_attempts", "initial_delay_ms", "max_delay_ms", "attempt_timeout_ms")
+# The option, its member of a task, type, default and help.
+_OPTIONS: Final = (
+    ("--handler-version", "handler_version", str, "v1", "The version of the handler."),
+    ("--payload-version", "payload_version", str, "v1", "The version of the payload's format."),
+    ("--payload", "payload", str, None, "The payload as JSON."),
+    ("--payload-file", "payload_file", click.File("rb"), None, "A file with the payload; - is stdin."),
+    (
+        *("--idempotent/--no-idempotent", "idempotent", bool, None),
+        "It is safe to run the task twice, so retry an unknown effect, up to --max-attempts.",
+    ),
+    ("--max-attempts", "max_attempts", click.IntRange(1, 100), 1, "Maximum number of attempts."),
+    ("--retry-delay", "initial_delay_ms", _duration(1), "1s", "The wait before the second attempt; later ones grow."),
+    ("--max-retry-delay", "max_delay_ms", _duration(1), "1m", "The longest wait between two attempts."),
+    ("--attempt-timeout", "attempt_timeout_ms", _duration(EXECUTION_MS_MIN), "5m", "Maximum time for each attempt."),
+    (
+        *("--timeout", "task_timeout_ms", _duration(EXECUTION_MS_MIN, 30 * DAY_MS), "1h"),
+        "Maximum time for the whole task, from when it may start.",
+    ),
+    ("--priority", "priority", click.IntRange(0, 9), 0, "Tasks with a higher number start first."),
+    ("--concurrency-key", "concurrency_key", str, None, "Only one task with this key runs at a time in the queue."),
+    ("--delay", "delay_ms", _duration(0, DELAY_MS_MAX), None, "Start the task this long after its submission."),
+)
+
+
+def task_options(*, defaults: bool = True) -> Callable[[F], F]:
+    """Add the options to a command. It passes their values to `task_members`."""
+
+    def add(command: F) -> F:
+        command = click.option(
+            "--label",
+            "labels",
+            multiple=True,
+            callback=_labels,
+            metavar="NAME=VALUE",
+            help="A label for the task and its events; at most 8.",
+        )(command)
+        for option, member, kind, default, text in reversed(_OPTIONS):
+            usual = default if defaults else None
+            command = click.option(option, member, type=kind, default=usual, show_default=True, help=text)(command)
+        return command
+
+    return add
+
+
+def task_members(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the members of a task for the options that have a value. Ends the command with 2 for a wrong payload."""
+    values = dict(options)
+    values["payload"] = given(values["payload"], values.pop("payload_file"), "payload")
+    if (idempotent := values.pop("idempotent")) is not None:
+        values["recovery_safety"] = (RecoverySafety.IDEMPOTENT if idempotent else RecoverySafety.RECONCILE_ONLY).value
+    members: dict[str, Any] = {
+        name: milliseconds(value) if isinstance(value, timedelta) else value
+        for name, value in values.items()
+        if value is not None
+    }
+    if retry := {name: members.pop(name) for name in _RETRY if name in members}:
+        members["retry"] = retry
+    return members
+
+
+def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, strict.Value] | None:
+    labels: dict[str, strict.Value] = {}
+    for one in values:
+        name, equals, value = one.partition("=")
+        if not equals or name in labels or not one.isprintable():
+            raise click.BadParameter(f"{one!r} must be a printable NAME=VALUE, and each name can be given once")
+        labels[name] = value
+    return labels or None
