@@ -32,11 +32,15 @@ def measure(run: Run) -> None:
             receiver.gather(2)
             receiver.resume()
             receiver.until_acknowledged()
+            # The receiver checks recent deliveries again and again, so it is only at rest when they are older.
+            orbit.sql("UPDATE deliveries SET created_at = created_at - INTERVAL 1 MINUTE")
+            rounds, run.rounds = run.rounds, min(run.rounds, 3)  # each takes half a minute, and they hardly differ
             run.compare(
                 f"{resting:,} at rest",
-                Side("Orbit", lambda: _watch(orbit, run.scaled(15))),
+                Side("Orbit", lambda: _watch(orbit, run.scaled(30))),
                 limits(**{"platform statements/s": 2}),
             )
+            run.rounds = rounds
         _submit(producer, due)  # opens connections
         _fire(orbit, due)  # gives each schedule a last task
         run.compare(

@@ -10,13 +10,6 @@ _OF: Final = "FROM deliveries FORCE INDEX (ix_deliveries_claim) WHERE subscripti
 _ACKED: Final = f"{_OF} AND in_window = 0 AND state = 'ACKED'"
 _OPEN: Final = ((0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED"))
 
-CLOCKS: Final = Statement(
-    "SELECT UTC_TIMESTAMP(6),"
-    " (SELECT created_at FROM deliveries WHERE delivery_no <= %s ORDER BY delivery_no DESC LIMIT 1)",
-    ("after",),
-)
-"""The time, and that of the last delivery up to a number."""
-
 END: Final = Statement(
     "SELECT COUNT(*), MAX(delivery_no) FROM"  # noqa: S608 - constants
     f" (SELECT delivery_no {_ACKED} AND delivery_no > %s ORDER BY delivery_no LIMIT %s) AS page",
@@ -32,6 +25,19 @@ OPEN: Final = Statement(
     ("subscription_id", "end", "most") * len(_OPEN),
 )
 """One statement, so that a delivery that changes its state meanwhile is in exactly one part."""
+
+GLANCE: Final = Statement(
+    "SELECT namespace_id, application_id, queue_id, UTC_TIMESTAMP(6),"  # noqa: S608 - constants
+    " (SELECT created_at FROM deliveries WHERE delivery_no <= %s ORDER BY delivery_no DESC LIMIT 1),"
+    f" EXISTS (SELECT 1 {_ACKED} AND delivery_no > %s) OR EXISTS ({OPEN.text})"
+    " FROM subscriptions WHERE subscription_id = %s",
+    ("end", "subscription_id", "end", *OPEN.names, "subscription_id"),
+)
+"""The owner, the time, that of the last delivery up to `end`, and whether a later one is acknowledged or an
+earlier one open.
+
+It is the only statement for a receiver at rest.
+"""
 
 BETWEEN: Final = Statement(
     f"SELECT JSON_ARRAYAGG(event_id), MAX(IF(created_at < %s, delivery_no, NULL)) {_ACKED}"

@@ -13,7 +13,7 @@ import msgspec
 
 from orbit.protocol.http.acknowledged import MAX_OPEN, AcknowledgedPage, Checkpoint
 from orbit.server.records import acknowledged as sql
-from orbit.server.services.events.subscriptions import load
+from orbit.server.services.access import not_found, reach
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -29,10 +29,15 @@ async def list_page(platform: Platform, caller: Caller, subscription_id: str, si
     """Return one page. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
 
     async def work(tx: Transaction) -> AcknowledgedPage:
-        await load(tx, caller, subscription_id)
-        ((now, created_at),) = await tx.fetch(sql.CLOCKS, {"after": since.after})
+        row = await tx.fetch_one(sql.GLANCE, {"subscription_id": subscription_id, "end": since.after, "most": 1})
+        if row is None:
+            raise not_found("subscription")
+        namespace_id, application_id, queue_id, now, created_at, changed = row
+        reach(caller, namespace_id=namespace_id, application_id=application_id, queue_id=queue_id, what="subscription")
         # After Orbit's own database went back, MySQL uses the numbers again.
         reused = created_at is not None and _ms(created_at) > since.at_ms
+        if not (changed or reused or since.open):
+            return AcknowledgedPage(event_ids=[], checkpoint=since)
         return await _read(tx, subscription_id, Checkpoint() if reused else since, now)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
