@@ -182,7 +182,7 @@ def breaks_a_relation(frame: dict[str, Any]) -> bool:
 VERDICTS = Verdicts(CORPUS, code_accepts, breaks_a_relation)
 
 
-def test_the_schema_has_every_entry_of_the_seed() -> None:
+def test_the_schema_has_every_entry_of_the_contract() -> None:
     definitions = CORPUS.document["$defs"]
     for direction, names in ENTRIES.items():
         assert definitions[direction.rsplit("/", 1)[1]]["oneOf"] == [{"$ref": f"#/$defs/{name}"} for name in names]
@@ -350,7 +350,7 @@ SEED_CASES: list[tuple[str, str, dict[str, Any], bool]] = [
     [(entry, body, good) for entry, _, body, good in SEED_CASES],
     ids=[f"{entry}: {what}" for entry, what, _, _ in SEED_CASES],
 )
-def test_the_cases_of_the_seed(entry: str, body: dict[str, Any], good: bool) -> None:
+def test_the_cases_of_the_contract(entry: str, body: dict[str, Any], good: bool) -> None:
     direction = next(one for one in DIRECTIONS if entry in ENTRIES[one])
     assert verdict(direction, frame_of(entry, **body)) is good
 
@@ -382,7 +382,7 @@ def test_the_cases_of_the_seed(entry: str, body: dict[str, Any], good: bool) -> 
         ({"retry_of": "x"}, False),
     ],
 )
-def test_the_cases_of_the_seed_in_an_assigned_task(task: dict[str, Any], good: bool) -> None:
+def test_the_cases_of_the_contract_in_an_assigned_task(task: dict[str, Any], good: bool) -> None:
     whole = {**frame_of("assignmentFrame")["body"]["task"], **task}
     whole = {name: value for name, value in whole.items() if value is not ...}
     assert verdict(SERVER, frame_of("assignmentFrame", task=whole)) is good

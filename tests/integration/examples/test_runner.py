@@ -64,7 +64,7 @@ async def run(environ: dict[str, str], name: str, *arguments: str) -> tuple[int 
         return process.returncode, out.decode(), err.decode()
 
 
-async def test_the_retry_prints_the_two_lines_of_the_seed_and_the_platform_says_the_same(
+async def test_the_retry_prints_the_two_lines_and_the_platform_says_the_same(
     environ: dict[str, str],
 ) -> None:
     code, out, err = await run(environ, "retry.py")

@@ -30,7 +30,7 @@ def refusal(value: Any) -> str:
     return caught.value.reason
 
 
-def test_the_bounds_are_those_of_the_seed() -> None:
+def test_the_bounds_are_those_of_the_contract() -> None:
     assert RESULT_BYTES_MAX == 262_144
     # A report nests the result in frame and body, a delivery in frame, body and event.
     assert Limits().json_depth > RESULT_DEPTH_MAX + 3

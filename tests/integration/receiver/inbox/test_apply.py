@@ -389,7 +389,7 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
         return await look(records, deadline)
 
     monkeypatch.setattr(store, "_known", take_it_away_and_look)
-    assert await store.apply(an_event(1), alone=True) == FIRST
+    assert await store.apply(an_event(1)) == FIRST
     assert looks == 1
     assert receiver.view()["applied_events"] == 1
 

@@ -78,7 +78,7 @@ def refused(kind: Any, members: dict[str, Any], *, lenient: bool = False) -> str
 # --- The words ---------------------------------------------------------------
 
 
-def test_the_words_of_the_seed() -> None:
+def test_the_words_of_the_contract() -> None:
     assert list(Outcome) == ["SUCCEEDED", "FAILED", "UNKNOWN", "CANCELLED"]
     assert list(AttemptState) == ["LEASED", "RUNNING", "ENDED"]
     assert list(Disposition) == ["APPLIED", "EVIDENCE_ONLY"]

@@ -149,7 +149,7 @@ def test_the_table_has_every_cell_once() -> None:
 
 @pytest.mark.parametrize("column", COLUMNS)
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: " ".join(row[:4]))
-def test_an_end_is_decided_as_the_seed_says(row: list[str], column: str) -> None:
+def test_an_end_is_decided_as_the_table_says(row: list[str], column: str) -> None:
     what, policy, earlier, cancel, *expected = row
     started, report = ENDINGS[what]
     uncertain = earlier == "uncertain"
