@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, Literal, Self, TypeVar
+from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import UNSET
@@ -23,6 +24,7 @@ from orbit.protocol.http.schedules import (
     ScheduleSummary,
 )
 from orbit.protocol.http.tasks import DAY_MS, Name, TaskAccepted
+from orbit.protocol.json.members import read_word
 from orbit.protocol.json.values import parse_time
 from orbit.sdk.errors import HTTPError, InvalidRequest, OrbitError
 from orbit.sdk.http.access import Access
@@ -69,11 +71,11 @@ class ScheduleMethods:
         payload: object,
         *,
         cron: str | None = None,
-        zone: str | None = None,
+        zone: str | ZoneInfo | None = None,
         every_s: float | None = None,
-        catch_up: CatchUp = CatchUp.LATEST,
+        catch_up: CatchUp | str = CatchUp.LATEST,
         catch_up_limit: int = 100,
-        overlap: Overlap = Overlap.SKIP,
+        overlap: Overlap | str = Overlap.SKIP,
         labels: dict[str, str] | None = None,
         version: str = "v1",
         payload_version: str = "v1",
@@ -93,6 +95,11 @@ class ScheduleMethods:
         """
         if (cron is None) == (every_s is None):
             raise InvalidRequest("give either cron or every_s")
+        try:
+            catch_up = read_word(CatchUp, str(catch_up).upper(), "catch_up")
+            overlap = read_word(Overlap, str(overlap).upper(), "overlap")
+        except InvalidValue as error:
+            raise InvalidRequest(str(error)) from None
         task = task_of(
             self._access.credentials.queue_id,
             handler,
@@ -112,7 +119,7 @@ class ScheduleMethods:
         definition = DeclareSchedule(
             task=task,
             cron=UNSET if cron is None else cron,
-            zone=UNSET if zone is None else zone,
+            zone=UNSET if zone is None else str(zone),
             every_ms=UNSET if every_s is None else milliseconds(every_s, "every_s", 1_000, 366 * DAY_MS),
             catch_up=catch_up,
             catch_up_limit=catch_up_limit,

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -79,7 +80,7 @@ async def test_declaring_at_each_start_changes_nothing(client: OrbitClient, node
 @pytest.mark.long
 async def test_a_table_has_the_times_of_both_kinds(orbit: Shell, client: OrbitClient) -> None:
     await client.schedule("a", "h", 1, every_s=300)
-    await client.schedule("b", "h", 1, cron="30 2 * * *", zone="Europe/Berlin")
+    await client.schedule("b", "h", 1, cron="30 2 * * *", zone=ZoneInfo("Europe/Berlin"), overlap="skip")
     _, interval, cron = await orbit.in_terminal(80, "schedule", "list")
     assert "300000" in interval
     assert "30 2 * * *" in cron
