@@ -27,6 +27,7 @@ TOLERATED: Final = timedelta(seconds=60)
 WALK: Final = 2_000
 """So many occurrences are looked at in one turn. It must be more than the largest `catch_up_limit`."""
 _WAIT_FOR_TASK: Final = timedelta(seconds=1)
+_LONGEST_WAIT: Final = timedelta(seconds=60)
 
 
 def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict[str, Any]:
@@ -88,32 +89,61 @@ class Turn:
     `due_at` is the time of its next turn, and `walked` a measure of the work for this one.
     """
 
-    run: Sequence[datetime]
-    missed: int
-    overlap: int
+    run: Sequence[datetime] = ()
+    missed: int = 0
+    overlap: int = 0
     next_at: datetime
     due_at: datetime
-    walked: int
+    catch_up_until: datetime | None = None
+    walked: int = 0
 
 
-def turn(row: Mapping[str, Any], now: datetime, *, busy: bool, room: int) -> Turn:
-    """Decide on at most `room` tasks for a due schedule. It is `busy` while its last task is open."""
-    earlier, times, following = due_times(rule_of(row), row["next_at"], now)
+def turn(row: Mapping[str, Any], now: datetime, *, busy_since: datetime | None, room: int) -> Turn:
+    """Decide on at most `room` (1 or more) tasks for a due schedule. It is busy while its last task is open."""
     late = now - row["next_at"] > ON_TIME
+    if row["overlap"] == Overlap.SKIP and row["catch_up"] == CatchUp.ALL and (late or row["catch_up_until"]):
+        return _one_by_one(row, now, busy_since)
+    earlier, times, following = due_times(rule_of(row), row["next_at"], now)
     kept = _caught_up(row, times, now) if late else times
-    missed, overlap, due_at = earlier + len(times) - len(kept), 0, now
+    missed, overlap = earlier + len(times) - len(kept), 0
     if following <= now:
         room = 0  # the latest ones are not known yet
-    elif row["overlap"] == Overlap.SKIP and late and row["catch_up"] == CatchUp.ALL:
-        # One after the other. If they were skipped, nothing would be caught up.
-        room, due_at = int(not busy), now + _WAIT_FOR_TASK
     elif row["overlap"] == Overlap.SKIP:
-        allowed = [] if busy else kept[-1:]
+        allowed = [] if busy_since else kept[-1:]
         overlap, kept = len(kept) - len(allowed), allowed
     next_at = kept[room] if len(kept) > room else following
     # A schedule that is still due goes behind the others.
-    due_at = max(due_at, next_at)
+    due_at = max(now, next_at)
     return Turn(run=kept[:room], missed=missed, overlap=overlap, next_at=next_at, due_at=due_at, walked=len(times))
+
+
+def _one_by_one(row: Mapping[str, Any], now: datetime, busy_since: datetime | None) -> Turn:
+    """Run the occurrences of a downtime in turn. Skip those that come meanwhile, or slow tasks never catch up."""
+    until = row["catch_up_until"]
+    if until is None or now - row["due_at"] > ON_TIME:
+        until = now  # a downtime has just ended
+    elif busy_since and row["next_at"] <= until:
+        wait = min(max((now - busy_since) / 4, _WAIT_FOR_TASK), _LONGEST_WAIT)
+        return Turn(next_at=row["next_at"], due_at=now + wait, catch_up_until=until)
+    rule = rule_of(row)
+    earlier, times, following = due_times(rule, row["next_at"], until)
+    kept, all_known = _caught_up(row, times, now), following > until
+    run = kept[:1] if all_known and not busy_since else []
+    passed, later = 0, list[datetime]()
+    if len(kept) > len(run):
+        next_at, due_at = kept[len(run)], now + _WAIT_FOR_TASK if all_known else now
+    else:
+        passed, later, next_at = due_times(rule, following, now)
+        due_at = max(now, next_at)
+    return Turn(
+        run=run,
+        missed=earlier + len(times) - len(kept),
+        overlap=passed + len(later),
+        next_at=next_at,
+        due_at=due_at,
+        catch_up_until=until if next_at <= now else None,
+        walked=len(times) + len(later),
+    )
 
 
 def _caught_up(row: Mapping[str, Any], times: list[datetime], now: datetime) -> list[datetime]:

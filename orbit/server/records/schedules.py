@@ -7,7 +7,7 @@ from sqlalchemy import bindparam, delete, func, literal_column, select, update
 from orbit.mysql.rows import InsertRows, UpdateRows
 from orbit.mysql.statement import bound, compile_statement, same
 from orbit.server.records.attempts import NOW
-from orbit.server.records.tables import schedules, tasks
+from orbit.server.records.tables import queues, schedules, tasks
 
 _S: Final = schedules.c
 COLUMNS: Final = _S.keys()
@@ -38,7 +38,13 @@ SOON: Final[Any] = (
     .order_by(_S.due_at)
 )
 """The schedules that can be due before the lookout's next query."""
-UPCOMING: Final = compile_statement(SOON.limit(bindparam("page")))
+UPCOMING: Final = compile_statement(
+    SOON.where(_S.queue_id.not_in(bindparam("left_out", expanding=True))).limit(bindparam("page"))
+)
+TRY_QUEUE: Final = compile_statement(
+    select(queues.c.queue_id).where(same(queues, "queue_id")).with_for_update(read=True, skip_locked=True)
+)
+"""Take the lock that a ledger needs, or return no row."""
 LOCK_FREE: Final = compile_statement(
     select(schedules)
     .with_hint(schedules, "FORCE INDEX (PRIMARY)", "mysql")
@@ -46,7 +52,7 @@ LOCK_FREE: Final = compile_statement(
     .with_for_update(skip_locked=True)
 )
 TASK_STATES: Final = compile_statement(
-    select(tasks.c.task_id, tasks.c.state)
+    select(tasks.c.task_id, tasks.c.state, tasks.c.created_at)
     .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
     .where(tasks.c.task_id.in_(bindparam("task_ids", expanding=True)))
 )

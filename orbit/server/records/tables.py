@@ -394,6 +394,7 @@ schedules: Final = Table(
     _digest("template_sha256"),
     _time("next_at"),  # the first occurrence that is neither a task nor skipped
     _time("due_at", nullable=True),  # the next turn: not before next_at, and NULL while paused
+    _time("catch_up_until", nullable=True),  # the end of a downtime whose occurrences still run one by one
     _id("last_task_id", nullable=True),
     _time("last_run_at", nullable=True),
     Column("last_error", String(255), nullable=True),

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.errors import DatabaseError, Kind
+from orbit.mysql.errors import DatabaseError, Kind, NotCommitted, Stage, classify_application
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.schedules import Overlap
 from orbit.protocol.http.tasks import OVER, SubmitTask
@@ -28,6 +29,7 @@ from orbit.server.wake import schedules_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
+    from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
@@ -42,6 +44,16 @@ _SIDE_BY_SIDE: Final = 2
 """The database writes one batch while this process prepares another."""
 _NO_FAULT_OF_A_ROW: Final = frozenset({Kind.RETRY, Kind.RECONNECT, Kind.UNCONFIRMED})
 _REST_S: Final = 3_600.0
+_LOCKED_S: Final = 0.25
+_OUTAGE_S: Final = 2.0
+
+
+@dataclass(slots=True)
+class _Obstacles:
+    """What one call of `fire_due` has met: queues whose row is locked, and a failure of the whole server."""
+
+    locked: set[str] = field(default_factory=set)
+    outage: DatabaseError | None = None
 
 
 def task_of(row: Mapping[str, Any], key: str, task_id: str) -> NewTask:
@@ -65,18 +77,32 @@ async def keep_firing(platform: Platform) -> None:
             try:
                 wait_s = await fire_due(platform)
             except DatabaseError:
+                await asyncio.sleep(_OUTAGE_S)  # the lookout would end a wait on the watch
                 wait_s = _REST_S  # the sweeper reports outages
 
 
 async def fire_due(platform: Platform) -> float:
-    """Give one page of due schedules a turn. Return the seconds until the next call. Raises NotCommitted."""
+    """Give one page of due schedules a turn. Return the seconds until the next call. Raises DatabaseError."""
+    met, wait_s = _Obstacles(), _REST_S
+    while True:
+        known = len(met.locked)
+        wait_s = min(wait_s, await _fire_page(platform, met))
+        if met.outage is not None:
+            raise met.outage
+        # The schedules of a locked queue may have filled the page, so it is read again without them.
+        if len(met.locked) == known:
+            return min(wait_s, _LOCKED_S) if met.locked else wait_s
+
+
+async def _fire_page(platform: Platform, met: _Obstacles) -> float:
     upcoming = await platform.pool.read(
-        lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE}), budget_s=platform.limits.transaction_s
+        lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE, "left_out": list(met.locked) or [""]}),
+        budget_s=platform.limits.transaction_s,
     )
     batches = _batches([(one, queue_id, size) for one, queue_id, size, due_at, now in upcoming if due_at <= now])
 
     async def take_batches() -> int:
-        return sum([await _fire(platform, *batch) for batch in batches])
+        return sum([await _fire(platform, met, *batch) for batch in batches])
 
     async with asyncio.TaskGroup() as group:
         moved = [group.create_task(take_batches()) for _ in range(_SIDE_BY_SIDE)]
@@ -97,14 +123,23 @@ def _batches(due: Sequence[tuple[str, str, int]]) -> Iterator[tuple[str, list[st
     yield from filling.items()
 
 
-async def _fire(platform: Platform, queue_id: str, ids: Sequence[str]) -> int:
+def _is_outage(error: DatabaseError) -> bool:
+    """Return whether the server takes no connection, or lacks a resource that a smaller batch would also need."""
+    opening = isinstance(error, NotCommitted) and error.stage is Stage.OPENING
+    return opening or classify_application(error.errno) is Kind.BACK_OFF
+
+
+async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequence[str]) -> int:
     """Return how many of these schedules have moved on. A batch that fails is halved until the cause is alone."""
+    if met.outage or queue_id in met.locked:
+        return 0
     try:
         turns = await platform.pool.run_again(
-            lambda tx: _take_turns(platform, tx, queue_id, ids), budget_s=platform.limits.transaction_s
+            lambda tx: _take_turns(platform, met, tx, queue_id, ids), budget_s=platform.limits.transaction_s
         )
     except DatabaseError as error:
-        if error.errno is None or error.kind in _NO_FAULT_OF_A_ROW:
+        met.outage = error if _is_outage(error) else met.outage
+        if met.outage or error.errno is None or error.kind in _NO_FAULT_OF_A_ROW:
             _log.warning("schedules delayed", error=type(error).__name__, errno=error.errno, kind=error.kind)
             return 0
         reason = f"the database refused the task with error {error.errno}"
@@ -117,7 +152,7 @@ async def _fire(platform: Platform, queue_id: str, ids: Sequence[str]) -> int:
             platform.tally.occurrences.update(submitted=len(one.run), missed=one.missed, overlap=one.overlap)
         return len(turns)
     if half := len(ids) // 2:
-        return await _fire(platform, queue_id, ids[:half]) + await _fire(platform, queue_id, ids[half:])
+        return await _fire(platform, met, queue_id, ids[:half]) + await _fire(platform, met, queue_id, ids[half:])
     _log.warning("schedule failed", schedule_id=ids[0], queue_id=queue_id, reason=reason)
     with suppress(DatabaseError):  # it stays due, which the lookout notices
         await platform.pool.run_again(
@@ -127,11 +162,16 @@ async def _fire(platform: Platform, queue_id: str, ids: Sequence[str]) -> int:
     return 0
 
 
-async def _take_turns(platform: Platform, tx: Transaction, queue_id: str, ids: Sequence[str]) -> list[decide.Turn]:
+async def _take_turns(
+    platform: Platform, met: _Obstacles, tx: Transaction, queue_id: str, ids: Sequence[str]
+) -> list[decide.Turn]:
+    if not await tx.fetch(sql.TRY_QUEUE, {"queue_id": queue_id}):
+        met.locked.add(queue_id)
+        return []
     lock = sql.LOCK_FREE, {"schedule_ids": ids}
     ledger, (locked,) = await Ledger.open_with(tx, platform.wake, queue_id, then=[lock])
     rows = [row for row in named(sql.COLUMNS, locked.rows) if row["due_at"] <= ledger.now]
-    busy = await _open_tasks(tx, rows)
+    busy = await open_tasks(tx, rows)
     # Tasks of the same time are started in the order of their ids.
     task_ids = sorted(new_ids(_BATCH), reverse=True)
     turns: list[decide.Turn] = []
@@ -140,11 +180,12 @@ async def _take_turns(platform: Platform, tx: Transaction, queue_id: str, ids: S
         room = min(len(task_ids), 1 + (_BATCH_BYTES - size) // row["template_bytes"])
         if room <= 0 or walked >= decide.WALK:
             break
-        turn = decide.turn(row, ledger.now, busy=row["last_task_id"] in busy, room=room)
+        turn = decide.turn(row, ledger.now, busy_since=busy.get(row["last_task_id"]), room=room)
         changed = {
             "schedule_id": row["schedule_id"],
             "next_at": turn.next_at,
             "due_at": turn.due_at,
+            "catch_up_until": turn.catch_up_until,
             "last_error": None,
             "skipped_missed": row["skipped_missed"] + turn.missed,
             "skipped_overlap": row["skipped_overlap"] + turn.overlap,
@@ -160,8 +201,8 @@ async def _take_turns(platform: Platform, tx: Transaction, queue_id: str, ids: S
     return turns
 
 
-async def _open_tasks(tx: Transaction, rows: Sequence[Mapping[str, Any]]) -> set[str]:
-    """Return the last tasks that are still open. One that retention has removed is not."""
+async def open_tasks(tx: Transaction, rows: Sequence[Mapping[str, Any]]) -> dict[str, datetime]:
+    """Return the open tasks that make these schedules skip, with their times of creation. A removed one is over."""
     last = [row["last_task_id"] for row in rows if row["overlap"] == Overlap.SKIP and row["last_task_id"]]
     found = await tx.fetch(sql.TASK_STATES, {"task_ids": last}) if last else ()
-    return {task_id for task_id, state in found if state not in OVER}
+    return {task_id: created_at for task_id, state, created_at in found if state not in OVER}

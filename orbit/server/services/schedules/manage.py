@@ -35,7 +35,7 @@ from orbit.server.services import audit
 from orbit.server.services.access import check_queue, not_found
 from orbit.server.services.operations import Operation, once
 from orbit.server.services.responses import named, page_of, shown
-from orbit.server.services.schedules.fire import task_of
+from orbit.server.services.schedules.fire import open_tasks, task_of
 from orbit.server.services.tasks import read
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ async def set_paused(platform: Platform, caller: Caller, name: str, *, paused: b
 
 
 async def run(platform: Platform, caller: Caller, key: str, name: str, trace: TraceContext | None) -> TaskAccepted:
-    """Submit a schedule's task now, once for each key. It becomes the last task, but the times do not change."""
+    """Submit a schedule's task now, once for each key. The planned times do not change."""
     task_id, digest = new_id(), hashlib.sha256(f"{caller.queue_id} {name}".encode()).hexdigest()
 
     async def work(tx: Transaction) -> None:
@@ -145,8 +145,11 @@ async def run(platform: Platform, caller: Caller, key: str, name: str, trace: Tr
         row = await _existing(tx, sql.LOCK, caller, name)
         await ledger.create(replace(task_of(row, key, task_id), trace=trace))
         ledger.wake_queue()
-        at = max(ledger.now, row["last_run_at"] or ledger.now)
-        await _change(tx, caller, "schedule.run", row, {"last_task_id": task_id, "last_run_at": at})
+        changes = {"last_task_id": task_id, "last_run_at": max(ledger.now, row["last_run_at"] or ledger.now)}
+        if await open_tasks(tx, [row]):  # the schedule must go on waiting for that one
+            await _note(tx, caller, "schedule.run", row | changes)
+        else:
+            await _change(tx, caller, "schedule.run", row, changes)
 
     operation = Operation(caller=caller, kind="tasks.run", key=key, content_sha256=digest, resource_id=task_id)
     outcome = await once(platform, operation, work)
@@ -203,7 +206,7 @@ def _abandon_due(row: Row, now: datetime) -> Row:
         with suppress(InvalidValue):  # a schedule whose zone is gone can still be paused and repaired
             earlier, times, _ = decide.due_times(decide.rule_of(row), row["next_at"], now)
             missed = earlier + len(times)
-    return {"skipped_missed": row["skipped_missed"] + missed, "last_error": None}
+    return {"skipped_missed": row["skipped_missed"] + missed, "last_error": None, "catch_up_until": None}
 
 
 async def _now(tx: Transaction) -> datetime:

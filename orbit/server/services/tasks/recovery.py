@@ -139,6 +139,8 @@ def _request_of(row: TaskRow, now: datetime) -> SubmitTask:
     """Return the request of an old task for a new submission at `now`. Its timeout is at least the current minimum."""
     # A retry is not delayed, so the old task's delay must not count as time to start.
     first_available = row["deadline_at"] - timedelta(milliseconds=row["task_timeout_ms"])
+    if row["latest_start_at"] is not None and row["latest_start_at"] <= first_available:
+        first_available = row["created_at"]  # the delay left no time at all
     start = decide.latest_start(now, max(row["created_at"], first_available), row["latest_start_at"])
     policy = read.retry_policy_of(row)
     return SubmitTask(

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit.mysql.errors import DatabaseError, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import format_time
 from orbit.protocol.limits import Limits
-from orbit.server.records import depths, news
+from orbit.server.records import depths, news, queues
 from orbit.server.records import schedules as sql
 from orbit.server.run.monitor import Monitor
 from orbit.server.services.schedules.fire import fire_due
@@ -46,13 +47,24 @@ async def show(api: Api, name: str = "report") -> Any:
     return (await api.http.get(f"/v1/schedules/{name}")).json()
 
 
-async def let_pass(node: Node, api: Api, hours: int) -> None:
+async def move_back(node: Node, api: Api, hours: int) -> None:
     back = "next_at = next_at - INTERVAL :hours HOUR, due_at = due_at - INTERVAL :hours HOUR"
     await rows(node, f"UPDATE schedules SET {back} WHERE queue_id = :id", id=api.queue_id, hours=hours)
+
+
+async def let_pass(node: Node, api: Api, hours: int) -> None:
+    await move_back(node, api, hours)
     due = "SELECT 1 FROM schedules WHERE queue_id = :id AND due_at <= UTC_TIMESTAMP(6)"
     async with asyncio.timeout(DEADLINE_S):
         while await rows(node, due, id=api.queue_id):
             await asyncio.gather(fire_due(node.platform), fire_due(node.platform))
+
+
+async def fill_page(node: Node, api: Api) -> None:
+    copied = ", ".join({"schedule_id": "LPAD(n, 32, 0)", "name": "n"}.get(one, one) for one in sql.COLUMNS)
+    numbers = "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 999)"
+    copy = f"INSERT INTO schedules {numbers} SELECT {copied} FROM schedules, numbers WHERE queue_id = :id"
+    await rows(node, copy, id=api.queue_id)
 
 
 async def keys(node: Node, api: Api) -> list[str]:
@@ -182,10 +194,7 @@ async def test_applications_share_a_queues_limit_but_no_schedules(
 
 async def test_no_frequent_query_reads_the_schedules_that_rest(node: Node, api: Api) -> None:
     await declare(api)
-    copied = ", ".join({"schedule_id": "LPAD(n, 32, 0)", "name": "n"}.get(one, one) for one in sql.COLUMNS)
-    numbers = "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 999)"
-    copy = f"INSERT INTO schedules {numbers} SELECT {copied} FROM schedules, numbers WHERE queue_id = :id"
-    await rows(node, copy, id=api.queue_id)
+    await fill_page(node, api)
     values: dict[str, Any] = {"queue_id": api.queue_id, "after": "5", "page": 10}
 
     async def reads(tx: Transaction) -> int:
@@ -198,3 +207,74 @@ async def test_no_frequent_query_reads_the_schedules_that_rest(node: Node, api: 
             assert await reads(tx) - before < 100, one.text
 
     await node.platform.pool.run(check, budget_s=DEADLINE_S)
+
+
+async def test_the_end_of_a_downtime_is_kept_until_a_pause(node: Node, api: Api) -> None:
+    await declare(api, catch_up="ALL")
+    await let_pass(node, api, 3)
+    behind = "SELECT catch_up_until > next_at FROM schedules WHERE queue_id = :id"
+    assert await rows(node, behind, id=api.queue_id) == [(1,)]
+    assert len(await keys(node, api)) == 1
+    await api.http.post("/v1/schedules/report/pause")
+    assert await rows(node, behind, id=api.queue_id) == [(None,)]
+
+
+async def test_an_extra_run_does_not_hide_the_open_task(node: Node, api: Api) -> None:
+    await declare(api)
+    await let_pass(node, api, 1)
+    extra = await api.http.post("/v1/schedules/report/run", headers={"Idempotency-Key": "now"})
+    await api.cancel(extra.json()["task"]["task_id"])
+    await let_pass(node, api, 1)
+    assert len(await keys(node, api)) == 2
+    assert (await show(api))["skipped"]["overlap"] == 1
+
+
+@pytest.mark.parametrize("errno", [1040, 1203, 1021, 1114])
+async def test_an_outage_postpones_no_schedule(node: Node, api: Api, errno: int) -> None:
+    async def refuse(*_: object, **__: object) -> None:
+        raise NotCommitted(errno, Kind.BACK_OFF, Stage.OPENING if errno in {1040, 1203} else Stage.WORKING)
+
+    for name in "abc":
+        await declare(api, name)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("orbit.server.records.ledger.Ledger.open_with", refuse)
+        await move_back(node, api, 1)
+        with pytest.raises(DatabaseError, match=str(errno)):
+            await fire_due(node.platform)
+    await let_pass(node, api, 0)
+    assert [key[0] for key in await keys(node, api)] == list("abc")
+
+
+async def test_a_locked_queue_stops_no_other(node: Node, api: Api, platform_dsn: DSN) -> None:
+    await declare(api)
+    await fill_page(node, api)
+    locked, done = asyncio.Event(), asyncio.Event()
+
+    async def hold(tx: Transaction) -> None:
+        await tx.fetch(queues.LOCK, {"queue_id": api.queue_id})
+        locked.set()
+        await done.wait()
+
+    async with Api(node.base_url, await fresh_credentials(platform_dsn)) as other, asyncio.TaskGroup() as group:
+        await declare(other)
+        group.create_task(node.platform.pool.run(hold, budget_s=DEADLINE_S))
+        await locked.wait()
+        await move_back(node, api, 2)
+        await let_pass(node, other, 1)
+        assert (len(await keys(node, other)), await keys(node, api)) == (1, [])
+        await other.http.delete("/v1/schedules/report")
+        await rows(node, "DELETE FROM schedules WHERE queue_id = :id AND name <> 'report'", id=api.queue_id)
+        done.set()
+    await let_pass(node, api, 0)
+    assert len(await keys(node, api)) == 1
+
+
+async def test_a_retry_has_time_to_start_although_the_delay_left_none(node: Node, api: Api) -> None:
+    latest = datetime.now(UTC) + HOUR
+    old = (await api.submit("late", delay_ms=7_200_000, latest_start_at=format_time(latest))).json()["task"]
+    await api.cancel(old["task_id"])
+    answer = await api.http.post(f"/v1/tasks/{old['task_id']}/retry", headers={"Idempotency-Key": "again"})
+    assert answer.status_code == 201
+    window = "SELECT TIMESTAMPDIFF(SECOND, created_at, latest_start_at) FROM tasks WHERE queue_id = :id"
+    first, second = await rows(node, window, id=api.queue_id)
+    assert first == second > (0,)

@@ -29,6 +29,7 @@ def upgrade() -> None:
             template_sha256 VARCHAR(64) COLLATE ascii_bin NOT NULL,
             next_at DATETIME(6) NOT NULL,
             due_at DATETIME(6),
+            catch_up_until DATETIME(6),
             last_task_id VARCHAR(32) COLLATE ascii_bin,
             last_run_at DATETIME(6),
             last_error VARCHAR(255),
