@@ -16,17 +16,17 @@ if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
 
 PAGE: Final = 200
-"""At most this many deliveries are read for each state."""
+"""At most this many deliveries are read at a time."""
 
 AGAIN: Final = 3
 """From this attempt on, it is no coincidence that an event is not acknowledged."""
 
 
 class Backlog(NamedTuple):
-    """The state of a subscription. Numbers of deliveries end at PAGE.
+    """The state of a subscription.
 
     `behind_s` is the age of the oldest delivery that is not acknowledged. `again` has the events that were sent at
-    least AGAIN times.
+    least AGAIN times. `capped` has the states with more deliveries than were counted.
     """
 
     enabled: bool
@@ -34,6 +34,7 @@ class Backlog(NamedTuple):
     deliveries: dict[DeliveryState, int]
     behind_s: float
     again: list[str]
+    capped: tuple[DeliveryState, ...] = ()
 
     @property
     def expired(self) -> int:
@@ -49,10 +50,12 @@ class Backlog(NamedTuple):
 async def read_backlog(client: OrbitClient, subscription_id: str) -> Backlog:
     """Ask Orbit. Raises OrbitError. Safe to cancel."""
     subscription = await client.get_subscription(subscription_id)
-    pages = {
-        state: (await client.list_deliveries(subscription_id, state=state, limit=PAGE)).deliveries
-        for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.EXPIRED)
+    first = {
+        state: await client.list_deliveries(subscription_id, state=state, limit=PAGE)
+        for state in (DeliveryState.PENDING, DeliveryState.LEASED)
     }
+    pages = {state: page.deliveries for state, page in first.items()}
+    pages[DeliveryState.EXPIRED] = await expired_deliveries(client, subscription_id)
     waiting = [*pages[DeliveryState.PENDING], *pages[DeliveryState.LEASED]]
     return Backlog(
         enabled=subscription.enabled,
@@ -60,7 +63,16 @@ async def read_backlog(client: OrbitClient, subscription_id: str) -> Backlog:
         deliveries={state: len(page) for state, page in pages.items()},
         behind_s=max((_age_s(one.created_at) for one in waiting), default=0.0),
         again=[one.event_id for one in waiting if one.attempts >= AGAIN],
+        capped=tuple(state for state, page in first.items() if page.next is not UNSET),
     )
+
+
+async def expired_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
+    """Return all that Orbit has given up, oldest first. Raises OrbitError. Safe to cancel.
+
+    Each keeps a place in the window, which bounds their number. One page cannot tell whether they fill it.
+    """
+    return [one async for page in delivery_pages(client, subscription_id, DeliveryState.EXPIRED) for one in page]
 
 
 async def delivery_pages(

@@ -19,6 +19,7 @@ BEHIND_S: Final = 300.0
 """The limits of the alerts ReceiverCommitsUnconfirmed and ReceiverBehind."""
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
+_SENT_AGAIN: Final = "Such an event is not stored, and Orbit sends it again until its attempts are used up."
 
 NO_QUARANTINE: Final = Problem(
     source="database",
@@ -141,8 +142,7 @@ def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool)
     if failed and not every:
         yield Problem(
             title="Your handler fails for an event" if failed == 1 else f"Your handler fails for {failed} events",
-            advice="They are not stored, and Orbit sends them again until their attempts are used up. The list has the"
-            f" line. {_REPAIR}",
+            advice=f"{_SENT_AGAIN} The list has the line. {_REPAIR}",
             section="ReceiverRefusesEvents",
             urgent=True,
             link="#refused",
@@ -153,8 +153,8 @@ def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool)
             title="A refused event waits for a person"
             if refused == 1
             else f"{refused:,} refused events wait for a person",
-            advice="They conflict with stored events, are not valid, or your handler fails for them. Decide"
-            " about each. The list has the reasons:",
+            advice="Such an event conflicts with a stored one, is not valid, or makes your handler fail. Decide"
+            " what to do with it. The list has the reason:",
             command="receiver quarantine list",
             section="ReceiverQuarantineOpen",
             urgent=True,
@@ -163,8 +163,7 @@ def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool)
     elif refused:
         yield Problem(
             title="An event was refused" if refused == 1 else f"{refused} events were refused",
-            advice="They are not stored, and Orbit sends them again until their attempts are used up. Remove the"
-            " reason, which is in the list.",
+            advice=f"{_SENT_AGAIN} Remove the reason, which is in the list.",
             section="ReceiverRefusesEvents",
             urgent=True,
             link="#refused",
@@ -188,7 +187,9 @@ def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[P
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",
-            title=f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
+            title=f"An event was sent at least {AGAIN} times and is not acknowledged"
+            if len(backlog.again) == 1
+            else f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
             advice=f"The receiver's log has the reasons, for example for event {backlog.again[0]}.",
         )
     if expired := backlog.expired:
@@ -196,9 +197,9 @@ def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[P
         yield Problem(
             source="Orbit",
             title="Orbit has given up an event" if expired == 1 else f"Orbit has given up {expired} events",
-            advice="They were not stored in any of their attempts."
-            + (" No other events are sent, because these take all places." if full else "")
-            + " Remove the reason, then give them new attempts. This needs a credential with the permission"
+            advice="Such an event was not stored in any of its attempts."
+            + (" No other events are sent, because expired deliveries take all places." if full else "")
+            + " Remove the reason, then grant new attempts. This needs a credential with the permission"
             " events:manage:",
             command=f"orbit sub grant-expired {subscription_id} --attempts 5",
             section="OrbitDeliveriesExpired",

@@ -77,6 +77,12 @@ _UNPROVEN: Final = Check(
     detail="not tested, because no event is stored yet, or other sessions have locked all",
     advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
 )
+_UNTRIED: Final = Check(
+    state=State.WARNING,
+    check="COMMIT",
+    detail="not tested, because the settings are wrong",
+    advice="correct them, and run this command again",
+)
 
 
 @click.command(epilog=examples("receiver doctor", "receiver doctor --json"))
@@ -141,6 +147,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
         yield Check(state=State.WARNING, check="encryption", detail=reason, advice="use TLS with ssl_ca")
     # Without valid settings, any queue will do, because nothing is stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
+    untested = _UNTRIED if settings is None else _UNPROVEN
     async with Lane(dsn, name="receiver-doctor") as lane:
         store = Store(lane, **scope, on_result=None)
         for name, check in database_checks(lane, store).items():
@@ -155,7 +162,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 if name == "server and tables":
                     return
             else:
-                yield _UNPROVEN if skipped else Check(state=State.OK, check=name)
+                yield untested if skipped else Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
         if settings is not None and subscribed:

@@ -14,12 +14,12 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, TransportError, new_operation_key
+from orbit.sdk import HTTPError, Limits, OrbitClient, TransportError, new_operation_key
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.backlog import PAGE, delivery_pages
+from receiver.backlog import PAGE, expired_deliveries
 from receiver.binding import check_binding
 from receiver.commands.looking import damage, document, looking
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
@@ -187,16 +187,16 @@ def expired(*, as_json: bool) -> None:
     """List deliveries that Orbit has given up, oldest first.
 
     They have no attempts left. `quarantine` says what the receiver knows about the event; without it, the event was not
-    refused, and the receiver's log has the reason. At most 200 are listed.
+    refused, and the receiver's log has the reason.
     """
     out = Printer(as_json, ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at"))
 
     async def work(settings: ConsumeSettings) -> None:
         async with _opened(settings) as rows, OrbitClient(settings.url, settings.credentials) as client:
-            page = await client.list_deliveries(settings.subscription_id, state=DeliveryState.EXPIRED, limit=PAGE)
-            known = {entry.delivery_id: entry for entry in await rows.entries()} if page.deliveries else {}
+            deliveries = await expired_deliveries(client, settings.subscription_id)
+            known = {entry.delivery_id: entry for entry in await rows.entries()} if deliveries else {}
         with out.table(nothing="there are no expired deliveries"):
-            for delivery in page.deliveries:
+            for delivery in deliveries:
                 entry = known.get(delivery.delivery_id)
                 said = {} if entry is None else {"quarantine": word(entry.state), "reason": word(entry.reason)}
                 out(msgspec.Raw(msgspec.json.encode(members(delivery) | said)))
@@ -226,8 +226,7 @@ def grant(delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> No
         async with OrbitClient(settings.url, settings.credentials) as client:
             chosen = list(delivery_ids)
             if everything:
-                async for page in delivery_pages(client, settings.subscription_id, DeliveryState.EXPIRED):
-                    chosen += [one.delivery_id for one in page]
+                chosen += [one.delivery_id for one in await expired_deliveries(client, settings.subscription_id)]
             for start in range(0, len(chosen), PAGE):
                 granting = (client.grant(new_operation_key(), one, attempts) for one in chosen[start : start + PAGE])
                 granted += sum(await asyncio.gather(*map(_settled, granting)))

@@ -62,9 +62,15 @@ async def _rebuild(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refu
         if not dry_run:
             await check_again(lane)
         with progress("rebuilding", await reader.size()) as reader.progress:
-            for scope in await reader.scopes():
+            scopes = await reader.scopes()
+            for scope in scopes:
                 done, rest, out = await rebuild(reader, lane, scope, include_refused=include_refused, dry_run=dry_run)
                 changes += done
                 left += rest
                 left_out |= out
+        # An event without a view would have been a change or a problem, so the views tell whether the task is known.
+        if task_id is not None and not (changes or left or left_out):
+            views = [await reader.views_of(scope, [task_id]) for scope in scopes]
+            if not any(views):
+                say(f"nothing to rebuild: task {task_id} has no stored event and no view")
     return changes, left, left_out

@@ -61,7 +61,8 @@ def status(*, http: Address | None, as_json: bool) -> None:
     This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
     is not acknowledged. `stored_last_24_h` are the events of all instances.
 
-    The exit code is 0 if there are no problems, and 1 otherwise. Numbers of deliveries end at 200. Numbers of rows are
+    The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
+    if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
     estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
     """
     configure_logging("WARNING")
@@ -100,7 +101,11 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     if isinstance(backlog, str):
         checks["orbit"] = None  # our own answer has the reason
     else:
-        found |= {f"deliveries_{state.value.lower()}": number for state, number in backlog.deliveries.items()}
+        for state, number in backlog.deliveries.items():
+            name = f"deliveries_{state.value.lower()}"
+            found[name] = number
+            if state in backlog.capped:
+                found[f"{name}_capped"] = True
         found["behind_s"] = round(backlog.behind_s, 1)
         backlog = backlog._replace(behind_s=0)  # scripts set their own limit; the exit code does not depend on it
     wrong = problems(

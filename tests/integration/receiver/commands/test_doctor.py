@@ -31,6 +31,10 @@ async def test_a_receiver_that_can_start_has_no_problems(receiver: Bench, variab
     names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "binding")
     assert (code, out.splitlines(), process.noise) == (0, [f"ok       {name}" for name in names], [])
 
+    mistyped = await found(variables | {"RECEIVER_HANDLER": "no_such_module:on_result"})
+    (why,) = [detail for _, check, detail in mistyped if check == "COMMIT"]
+    assert "settings" in why
+
 
 async def test_several_problems_are_found_at_once(receiver: Bench, variables: dict[str, str], api: Api) -> None:
     run = receiver.dsns.run

@@ -6,7 +6,8 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from orbit.runtime.monitor import Address, alive, monitoring
-from receiver.commands.status import ask_instance
+from receiver.commands.status import ask_instance, collect
+from receiver.settings import load_consume
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -19,6 +20,8 @@ from tests.support.receiver.process import (
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    import pytest
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
@@ -79,9 +82,26 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
     assert (code, found["deliveries_expired"], found["deliveries_pending"]) == (1, 1, 1)
     again, expired, database, instance = sorted(found["problems"])
     assert "connect to 127.0.0.1:1" in database
-    assert again.startswith("Orbit: 1 events were sent at least 3 times and are not acknowledged")
+    assert again.startswith("Orbit: An event was sent at least 3 times and is not acknowledged")
     assert f"orbit sub grant-expired {subscription_id}" in expired
     assert instance == "receiver: no answer (ConnectionRefusedError)"
+
+
+async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_noticed(
+    variables: dict[str, str], api: Api, platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("receiver.backlog.PAGE", 2)
+    subscription_id = await subscribe(api, window=3)
+    settings = load_consume(variables | {"ORBIT_SUBSCRIPTION_ID": subscription_id})
+    for expected in ((1, None), (2, None), (2, True)):
+        await cancelled_task(api)
+        found = await collect(settings, None)
+        assert (found["deliveries_pending"], found.get("deliveries_pending_capped")) == expected
+
+    platform_rows(platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s", subscription_id)
+    found = await collect(settings, None)
+    assert found["deliveries_expired"] == 3
+    assert any("No other events are sent" in problem for problem in found["problems"])
 
 
 async def test_one_outage_is_one_problem(variables: dict[str, str], receiver: Bench, api: Api) -> None:

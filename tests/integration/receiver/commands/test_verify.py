@@ -50,7 +50,8 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
-    async with ReceiverProcess("consume", variables=variables) as process:
+    # An automatic replay could bring the deleted event back before it is missed.
+    async with ReceiverProcess("consume", variables=variables | {"RECEIVER_AUTO_REPLAY": "0"}) as process:
         first, second, third = await consumed(3, api, platform_dsn, variables)
         clean = await ran("verify", "--platform", variables=variables)
         receiver.sql("UPDATE receiver_task_views SET task_version = 1 WHERE task_id = %s", first)
@@ -59,6 +60,9 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
             ran("verify", "--json", variables=variables), ran("rebuild-view", "--dry-run", variables=variables)
         )
         alone = await ran("rebuild-view", "--task", first, variables=variables)
+        intact, unknown = await asyncio.gather(
+            *(ran("rebuild-view", "--task", one, variables=variables) for one in (first, "e" * 32))
+        )
         rebuilt = await ran("rebuild-view", variables=variables)
         (lost,) = receiver.sql("SELECT event_id FROM receiver_inbox WHERE JSON_VALUE(event, '$.task_id') = %s", third)
         receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", lost["event_id"])
@@ -82,6 +86,9 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     }
     assert planned[:2] == (0, ["would_change=2"])
     assert alone[:2] == rebuilt[:2] == (0, ["changed=1"])
+    assert intact[:2] == unknown[:2] == (0, ["changed=0"])
+    assert first not in "".join(intact[2])
+    assert "e" * 32 in unknown[2][-1]
     assert missing[0] == 1
     assert [line.split()[0] for line in missing[1]] == ["problem=event_missing", "problem=not_stored"]
     assert all(f"event_id={lost['event_id']}" in line for line in missing[1])
