@@ -72,3 +72,19 @@ async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_pau
     assert int((await api.cancel(waiting)).json()["version"]) > 1_000_000
     assert (await api.cancel(ended)).json()["version"] == "2"
     assert platform_rows(platform_dsn, "SELECT DISTINCT paused FROM queues") == [{"paused": 1}]
+
+
+@pytest.mark.parametrize(("changed", "outcome"), [(1, "stale"), (2, "duplicate")])
+async def test_a_changed_event_is_replaced_without_being_applied_again(receiver, changed, outcome):
+    events = {number: an_event(number, version=number) for number in (1, 2)}
+    for event in events.values():
+        await receiver.store().apply(event)
+    views = receiver.views()
+
+    ids = {"RECEIVER_NAME": NAME, "QUEUE_ID": QUEUE, "CHANGED_EVENT_ID": an_id(changed)}
+    for statement in statements("stored-events.md", "DELETE", **ids):
+        receiver.sql(statement)
+
+    assert len(receiver.inbox()) == 1
+    assert (await receiver.store().apply(events[changed])).outcome.value == outcome
+    assert (len(receiver.inbox()), receiver.views()) == (2, views)
