@@ -91,12 +91,15 @@ def _pending(in_window: int) -> Select[Any]:
 
 
 _WAITING: Final = (
-    select(tasks.c.task_id)
+    select(tasks.c.task_id, tasks.c.available_at)
     .with_hint(tasks, "FORCE INDEX (ix_tasks_dispatch)", "mysql")
     .where(tasks.c.queue_id == queues.c.queue_id, tasks.c.state == _word(TaskState.WAITING))
     .limit(literal_column(str(TASKS)))
     .lateral("waiting")
 )
+_DUE_MARK: Final = func.bit_xor(case((_WAITING.c.available_at <= NOW, func.crc32(_WAITING.c.task_id)), else_=_NONE))
+# Further ahead than the pause of a node at rest, so that it already looks more often when the time comes.
+_NEARLY_DUE: Final = func.min(_WAITING.c.available_at) <= func.date_add(NOW, literal_column("INTERVAL 2 SECOND"))
 
 NEWS: Final = compile_statement(
     union_all(
@@ -110,10 +113,11 @@ NEWS: Final = compile_statement(
         ),
         _pending(0),
         _pending(1),
-        select(_word(QUEUE), queues.c.queue_id, func.bit_xor(func.crc32(_WAITING.c.task_id)))
+        select(_word(QUEUE), queues.c.queue_id, _DUE_MARK)
         .join_from(queues, _WAITING, literal_column("TRUE"))
         .where(queues.c.queue_id.in_(bindparam("queue_ids", expanding=True)), ~queues.c.paused)
-        .group_by(queues.c.queue_id),
+        .group_by(queues.c.queue_id)
+        .having(_NEARLY_DUE | (func.count() == literal_column(str(TASKS)))),
         select(_word(INSTANCE), worker_instances.c.instance_id, _NONE).where(
             worker_instances.c.instance_id.in_(bindparam("instance_ids", expanding=True)),
             worker_instances.c.node != bindparam("node"),
@@ -127,7 +131,8 @@ NEWS: Final = compile_statement(
 - SCHEDULE if a schedule is due or nearly due. The mark is its time.
 - SUBSCRIPTION for each of these subscriptions that has pending deliveries, at most two rows. The mark is the number of
   the first one.
-- QUEUE for each of these queues that is not paused and has waiting tasks. The mark is a checksum of the first TASKS.
+- QUEUE for each of these queues that is not paused and has a task that is due or nearly due, or TASKS waiting tasks,
+  which may hide one. The mark is a checksum of the due ones among the first TASKS.
 - INSTANCE for each of these worker instances whose newest session is on another node.
 
 If a mark is not the same as before, somebody has taken a delivery or a task, or there is a new one.

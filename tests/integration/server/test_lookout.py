@@ -10,11 +10,13 @@ import pytest
 from bench.harness.meters import statements
 from orbit.protocol.limits import Limits
 from orbit.server.lookout import Lookout
+from orbit.server.records.news import TASKS
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import queue_key, subscription_key
 from tests.support.platform.deliveries import Shop, fresh_platform, open_node, proofs
 from tests.support.platform.nodes import Api, running_node
 from tests.support.platform.rows import sql
+from tests.support.platform.workshop import Workshop
 from tests.support.wire.events_client import EventsClient, event_of
 from tests.support.wire.worker_client import WorkerClient, registration, report
 
@@ -134,6 +136,31 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
         assert await told() == (False, False)
         await other.pool.close()
     await lookout.close()
+
+
+async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platform, lonely_dsn: DSN) -> None:
+    shop = await Workshop.open(platform, lonely_dsn)
+    await shop.submit(priority=0)
+    lookout = Lookout(platform)
+
+    async def told(due_in_s: int) -> bool:
+        await shop.sql(
+            "UPDATE tasks SET available_at = UTC_TIMESTAMP(6) + INTERVAL :s SECOND"
+            " WHERE queue_id = :queue AND priority = 0",
+            s=due_in_s,
+            queue=shop.queue_id,
+        )
+        with platform.wake.watch(queue_key(shop.queue_id)) as worker:
+            await lookout.look()
+            return worker.notified
+
+    try:
+        assert [await told(due_in_s) for due_in_s in (600, 1, 0, 600)] == [False, True, True, False]
+        await asyncio.gather(*(shop.submit(priority=0) for _ in range(TASKS)))
+        await shop.submit(priority=9)
+        assert await told(600), "a task is due behind all those that the query reads"
+    finally:
+        await lookout.close()
 
 
 async def test_sessions_at_rest_get_what_another_node_commits(platform_dsn: DSN, credentials: dict[str, Any]) -> None:

@@ -3,7 +3,8 @@
 Tasks without a key are read in order. Those with a key are read in the order of `tasks.key_turn`, about PAGES pages of
 PAGE tasks in one search. The next search of the session continues there, and begins again where the delayed tasks
 begin. So a search does not take longer if many tasks are delayed or wait for the same key. If it cannot read all keys,
-tasks with other keys may have to wait for one of the next searches, which follow soon.
+tasks with other keys may have to wait for one of the next searches, which follow soon. They end when they have
+read all keys and found nothing. If a key has become free behind the walk, the node's lookout causes the next lap.
 """
 
 from __future__ import annotations
@@ -65,7 +66,8 @@ async def look(platform: Platform, session: Session, count: int) -> Candidates:
     async def work(tx: Transaction) -> Candidates:
         rows = await tx.fetch(*question(session, count))
         keyed = [session.capabilities[number] for number, available_at, _, _ in rows if available_at is None]
-        session.key_walk.keys_wait = bool(keyed)
+        walk = session.key_walk
+        walk.keys_wait = bool(keyed)
         whole = True
         for capability in keyed:
             keys, all_keys = await _free_keys(tx, session, capability, count, max(1, PAGES // len(keyed)))
@@ -74,7 +76,13 @@ async def look(platform: Platform, session: Session, count: int) -> Candidates:
                 # The pages need not have the first task of a key.
                 heads = {"capabilities": claim_sql.heads_text(capability, keys), "queue_id": session.queue_id}
                 rows += await tx.fetch(claim_sql.HEADS, {**heads, "first": 1, "count": len(keys) * (PRIORITY_MAX + 1)})
-        return Candidates([one.task_id for one in _in_order(rows)[:count]], whole)
+        task_ids = [one.task_id for one in _in_order(rows)[:count]]
+        if not task_ids and all(walk.laps.get(one) for one in keyed):
+            whole = True
+            walk.after.clear()
+        if task_ids or whole:
+            walk.laps.clear()
+        return Candidates(task_ids, whole)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
@@ -92,7 +100,7 @@ async def _free_keys(
     tx: Transaction, session: Session, capability: Capability, count: int, pages: int
 ) -> tuple[set[str | None], bool]:
     """Continue the session's walk. Return the free keys that may have the first tasks, and whether all were read."""
-    walk = session.key_walk.after
+    walk, laps = session.key_walk.after, session.key_walk.laps
     parameters: dict[str, Any] = {**capability.to_body(), "queue_id": session.queue_id, "page": PAGE, "count": count}
     rows: list[tuple[Any, ...]] = []
     cut: set[str | None] = set()
@@ -106,6 +114,8 @@ async def _free_keys(
             if available_at is None and size == PAGE:
                 walk[capability] = turn
                 cut.add(free_key)  # more tasks with this key may follow, including those with higher priorities
+        if not after or capability in laps:
+            laps[capability] = laps.get(capability) or capability not in walk
         if whole := from_start and capability not in walk:
             break
     return {one.key for one in _in_order(rows)[:count]} | (cut - {None}), whole

@@ -38,10 +38,12 @@ class _Raced(Exception):
 class KeyWalk:
     """Where the session's next search for tasks with keys begins: after these turns, by capability.
 
-    `keys_wait` is true if the last search has found tasks with keys.
+    `keys_wait` is true if the last search has found tasks with keys. `laps` has the capabilities whose walk has begun
+    at the start since a task was last found, and whether it has reached the end.
     """
 
     after: dict[Capability, str] = field(default_factory=dict)
+    laps: dict[Capability, bool] = field(default_factory=dict)
     keys_wait: bool = False
 
 

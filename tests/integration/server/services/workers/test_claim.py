@@ -414,6 +414,36 @@ async def test_every_key_has_its_turn_behind_more_tasks_than_a_look_reads(shop: 
     ]
 
 
+@pytest.mark.parametrize(("handlers", "count", "delayed"), [(5, 64, False), (1, 600, True)])
+async def test_a_worker_rests_after_several_looks_have_found_no_free_key(
+    shop: Workshop, handlers: int, count: int, delayed: bool
+) -> None:
+    others = [Capability(handler=f"h{n}", handler_version="v1", payload_version="v1") for n in range(1, handlers)]
+    await shop.submit(concurrency_key="m")
+    hand = await shop.hire(concurrency_keys=True, capabilities=(TEXT, *others))
+    assert len(await hand.claim()) == 1
+    for one in others:
+        await shop.submit(handler=one.handler, concurrency_key="m")
+    await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=count, key="m")
+    if delayed:
+        await shop.sql(
+            "UPDATE tasks SET updated_at = '2020-01-01',"
+            " available_at = updated_at + INTERVAL 1 + MOD(CRC32(task_id), 9999999) SECOND"
+            " WHERE queue_id = :queue AND state = 'WAITING'",
+            queue=shop.queue_id,
+        )
+
+    assert [(await hand.ask()).then for _ in range(4)] == [Next.SOON, Next.LATER] * 2
+
+    for key in "az":  # before and behind the key that is taken
+        free = await shop.submit(concurrency_key=key)
+        looks = [await hand.ask()]
+        while looks[-1].then is not Next.LATER:
+            assert len(looks) < 6
+            looks.append(await hand.ask())
+        assert [one.task.task_id for look in looks for one in look.assignments] == [free]
+
+
 async def test_claims_of_one_key_at_once_grant_it_once(shop: Workshop, second: Platform) -> None:
     """Each worker takes one task, so each tries another one of those with the key."""
     for _ in range(4):
