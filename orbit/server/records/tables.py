@@ -8,7 +8,7 @@ locks on parent rows would break the order of locks, which `ledger` describes. T
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from sqlalchemy import (
     BigInteger,
@@ -26,57 +26,31 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TINYINT
 
+from orbit.server.records.columns import OPTIONS, digest_column, id_column, time_column, time_key, trace_column
+
 metadata: Final = MetaData()
-
-_TABLE: Final[dict[str, Any]] = {
-    "mysql_engine": "InnoDB",
-    "mysql_charset": "utf8mb4",
-    "mysql_collate": "utf8mb4_0900_bin",
-}
-
-
-def _id(name: str, *, primary_key: bool = False, nullable: bool = False) -> Column[str]:
-    return Column(name, String(32, collation="ascii_bin"), primary_key=primary_key, nullable=nullable)
-
-
-def _digest(name: str, *, nullable: bool = False) -> Column[str]:
-    return Column(name, String(64, collation="ascii_bin"), nullable=nullable)
-
-
-def _time_key(name: str) -> Column[object]:
-    return Column(name, DATETIME(fsp=6), primary_key=True)
-
-
-def _time(name: str, *, nullable: bool = False) -> Column[object]:
-    return Column(name, DATETIME(fsp=6), nullable=nullable)
-
-
-def _trace(name: str) -> Column[str]:
-    """A `TraceContext.text`."""
-    return Column(name, String(568, collation="ascii_bin"), nullable=True)
-
 
 applications: Final = Table(
     "applications",
     metadata,
-    _id("application_id", primary_key=True),
+    id_column("application_id", primary_key=True),
     Column("name", String(64), nullable=False, unique=True),
-    _time("created_at"),
-    **_TABLE,
+    time_column("created_at"),
+    **OPTIONS,
 )
 namespaces: Final = Table(
     "namespaces",
     metadata,
-    _id("namespace_id", primary_key=True),
+    id_column("namespace_id", primary_key=True),
     Column("name", String(64), nullable=False, unique=True),
-    _time("created_at"),
-    **_TABLE,
+    time_column("created_at"),
+    **OPTIONS,
 )
 queues: Final = Table(
     "queues",
     metadata,
-    _id("queue_id", primary_key=True),
-    _id("namespace_id"),
+    id_column("queue_id", primary_key=True),
+    id_column("namespace_id"),
     Column("environment", String(64), nullable=False),
     Column("name", String(64), nullable=False),
     # Settings of an operator. While paused, no tasks are assigned. The others limit unfinished attempts and starts.
@@ -88,31 +62,31 @@ queues: Final = Table(
     Column("subscriptions", INTEGER(unsigned=True), nullable=False, server_default=text("0")),
     # Finished tasks are removed after this time. NULL: never.
     Column("retention_days", INTEGER(unsigned=True), nullable=True),
-    _time("created_at"),
+    time_column("created_at"),
     UniqueConstraint("namespace_id", "environment", "name", name="uq_queues_name"),
-    **_TABLE,
+    **OPTIONS,
 )
 credentials: Final = Table(
     "credentials",
     metadata,
-    _id("credential_id", primary_key=True),
-    _id("application_id"),
-    _id("namespace_id"),
-    _id("queue_id"),
-    _digest("token_sha256"),
+    id_column("credential_id", primary_key=True),
+    id_column("application_id"),
+    id_column("namespace_id"),
+    id_column("queue_id"),
+    digest_column("token_sha256"),
     Column("permissions", String(512), nullable=False),  # names separated by single blanks
-    _time("created_at"),
-    _time("revoked_at", nullable=True),  # can be in the future: until then, the credential is valid
+    time_column("created_at"),
+    time_column("revoked_at", nullable=True),  # can be in the future: until then, the credential is valid
     UniqueConstraint("token_sha256", name="uq_credentials_token"),
-    **_TABLE,
+    **OPTIONS,
 )
 tasks: Final = Table(
     "tasks",
     metadata,
-    _id("task_id", primary_key=True),
-    _id("namespace_id"),
-    _id("application_id"),
-    _id("queue_id"),
+    id_column("task_id", primary_key=True),
+    id_column("namespace_id"),
+    id_column("application_id"),
+    id_column("queue_id"),
     # The producer's request. It never changes.
     Column("handler", String(128), nullable=False),
     Column("handler_version", String(64), nullable=False),
@@ -120,15 +94,15 @@ tasks: Final = Table(
     Column("payload", MEDIUMTEXT, nullable=False),
     Column("recovery_safety", String(16), nullable=False),
     Column("task_timeout_ms", BigInteger, nullable=False),
-    _time("latest_start_at", nullable=True),
+    time_column("latest_start_at", nullable=True),
     Column("retry_max_attempts", Integer, nullable=False),
     Column("retry_initial_delay_ms", BigInteger, nullable=False),
     Column("retry_max_delay_ms", BigInteger, nullable=False),
     Column("attempt_timeout_ms", BigInteger, nullable=False),
     Column("priority", SmallInteger, nullable=False),
     Column("concurrency_key", String(128), nullable=True),
-    _id("retry_of", nullable=True),
-    _trace("trace_context"),
+    id_column("retry_of", nullable=True),
+    trace_column("trace_context"),
     Column("operation_key", String(128), nullable=True),  # NULL from an older node; see `keys`
     Column("labels", MEDIUMTEXT, nullable=True),  # canonical JSON
     # The current state. Only the ledger writes these columns.
@@ -138,12 +112,12 @@ tasks: Final = Table(
     Column("effect_uncertain", Boolean, nullable=False),
     Column("result", MEDIUMTEXT, nullable=True),
     Column("error_code", String(64), nullable=True),
-    _time("available_at"),
-    _time("deadline_at"),
-    _time("cancel_requested_at", nullable=True),
-    _time("created_at"),
-    _time("updated_at"),
-    _time("completed_at", nullable=True),
+    time_column("available_at"),
+    time_column("deadline_at"),
+    time_column("cancel_requested_at", nullable=True),
+    time_column("created_at"),
+    time_column("updated_at"),
+    time_column("completed_at", nullable=True),
     # No attempt may start after this time: the earlier one of the deadline and the latest start.
     Column(
         "start_before",
@@ -179,74 +153,74 @@ tasks: Final = Table(
         "priority",
         "available_at",
     ),
-    **_TABLE,
+    **OPTIONS,
 )
 operations: Final = Table(
     # Receipts of HTTP operations, by the caller's Idempotency-Key.
     "operations",
     metadata,
-    _id("namespace_id", primary_key=True),
-    _id("application_id", primary_key=True),
+    id_column("namespace_id", primary_key=True),
+    id_column("application_id", primary_key=True),
     Column("kind", String(32, collation="ascii_bin"), primary_key=True),
     Column("operation_key", String(128), primary_key=True),
-    _digest("content_sha256"),
-    _id("resource_id"),
-    _time("created_at"),
+    digest_column("content_sha256"),
+    id_column("resource_id"),
+    time_column("created_at"),
     Index("ix_operations_resource", "resource_id"),
-    **_TABLE,
+    **OPTIONS,
 )
 events: Final = Table(
     "events",
     metadata,
-    _id("event_id", primary_key=True),
-    _id("queue_id"),
-    _id("task_id"),
+    id_column("event_id", primary_key=True),
+    id_column("queue_id"),
+    id_column("task_id"),
     Column("task_version", BIGINT(unsigned=True), nullable=False),
     Column("event_type", String(32, collation="ascii_bin"), nullable=False),
     Column("event", MEDIUMTEXT, nullable=False),  # the canonical text that all deliveries have
-    _trace("trace_context"),  # a copy of the task's
-    _time("occurred_at"),
+    trace_column("trace_context"),  # a copy of the task's
+    time_column("occurred_at"),
     UniqueConstraint("task_id", "task_version", name="uq_events_version"),
-    **_TABLE,
+    **OPTIONS,
 )
 subscriptions: Final = Table(
     "subscriptions",
     metadata,
-    _id("subscription_id", primary_key=True),
-    _id("namespace_id"),
-    _id("application_id"),
-    _id("queue_id"),
+    id_column("subscription_id", primary_key=True),
+    id_column("namespace_id"),
+    id_column("application_id"),
+    id_column("queue_id"),
     Column("event_types", String(512, collation="ascii_bin"), nullable=False),  # names separated by single blanks
     Column("enabled", Boolean, nullable=False),
     Column("window_size", Integer, nullable=False),
     Column("attempt_budget", Integer, nullable=False),
-    _time("created_at"),
-    _time("updated_at"),
+    time_column("created_at"),
+    time_column("updated_at"),
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
     Index("ix_subscriptions_queue", "queue_id"),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
-    **_TABLE,
+    **OPTIONS,
 )
 deliveries: Final = Table(
     "deliveries",
     metadata,
     # The order of creation and of delivery. The public id is delivery_id.
     Column("delivery_no", BIGINT(unsigned=True), primary_key=True, autoincrement=True),
-    _id("delivery_id"),
-    _id("subscription_id"),
-    _id("event_id"),
+    id_column("delivery_id"),
+    id_column("subscription_id"),
+    id_column("event_id"),
     Column("state", String(16, collation="ascii_bin"), nullable=False),
     Column("attempts", INTEGER(unsigned=True), nullable=False),
     Column("attempt_budget", INTEGER(unsigned=True), nullable=False),
     Column("epoch", BIGINT(unsigned=True), nullable=False),  # 0 before the first lease
-    _id("consumer_id", nullable=True),  # the consumer with the newest lease
+    id_column("consumer_id", nullable=True),  # the consumer with the newest lease
     # This consumer released the delivery after starting it, so the attempt is used up.
     Column("spent", Boolean, nullable=False, server_default=text("0")),
-    _digest("lease_secret_sha256", nullable=True),
-    _time("lease_until", nullable=True),
-    _time("acked_at", nullable=True),
-    _time("created_at"),
-    _time("updated_at"),
+    digest_column("lease_secret_sha256", nullable=True),
+    time_column("lease_until", nullable=True),
+    time_column("acked_at", nullable=True),
+    time_column("created_at"),
+    time_column("updated_at"),
     # Whether it takes a place in its subscription's window.
     Column(
         "in_window",
@@ -258,129 +232,129 @@ deliveries: Final = Table(
     UniqueConstraint("subscription_id", "event_id", name="uq_deliveries_event"),
     Index("ix_deliveries_claim", "subscription_id", "in_window", "state", "delivery_no"),
     Index("ix_deliveries_lease", "state", "lease_until"),
-    **_TABLE,
+    **OPTIONS,
 )
 
 
 attempts: Final = Table(
     "attempts",
     metadata,
-    _id("attempt_id", primary_key=True),
-    _id("task_id"),
-    _id("queue_id"),
-    _id("instance_id"),
+    id_column("attempt_id", primary_key=True),
+    id_column("task_id"),
+    id_column("queue_id"),
+    id_column("instance_id"),
     Column("epoch", BIGINT(unsigned=True), nullable=False),  # the task's n-th attempt
     Column("state", String(8, collation="ascii_bin"), nullable=False),
-    _digest("lease_secret_sha256"),
+    digest_column("lease_secret_sha256"),
     Column("node", String(64), nullable=False),
-    _time("leased_at"),
-    _time("lease_until"),
-    _time("started_at", nullable=True),
-    _time("timeout_at", nullable=True),  # fixed at the start; a renewal cannot extend it
-    _time("ended_at", nullable=True),
+    time_column("leased_at"),
+    time_column("lease_until"),
+    time_column("started_at", nullable=True),
+    time_column("timeout_at", nullable=True),  # fixed at the start; a renewal cannot extend it
+    time_column("ended_at", nullable=True),
     Column("outcome", String(16, collation="ascii_bin"), nullable=True),
     Column("error_code", String(64), nullable=True),
     Column("result", MEDIUMTEXT, nullable=True),
     Column("retryable", Boolean, nullable=True),
     Column("decision", String(32, collation="ascii_bin"), nullable=True),
     Column("delay_ms", BigInteger, nullable=True),
-    _time("next_available_at", nullable=True),
+    time_column("next_available_at", nullable=True),
     Column("concurrency_key", String(128), nullable=True),
     Column("concurrency_token", BIGINT(unsigned=True), nullable=True),
     UniqueConstraint("task_id", "epoch", name="uq_attempts_epoch"),
     Index("ix_attempts_lease", "state", "lease_until"),
     Index("ix_attempts_queue", "queue_id", "state"),
     Index("ix_attempts_instance", "instance_id", "state"),
-    **_TABLE,
+    **OPTIONS,
 )
 evidence: Final = Table(
     # Reports that arrived after the attempt had lost its lease. They are for people and do not change the task.
     "evidence",
     metadata,
-    _id("attempt_id", primary_key=True),
-    _id("message_id", primary_key=True),
+    id_column("attempt_id", primary_key=True),
+    id_column("message_id", primary_key=True),
     Column("outcome", String(16, collation="ascii_bin"), nullable=False),
     Column("error_code", String(64), nullable=True),
     Column("result", MEDIUMTEXT, nullable=True),
-    _digest("result_sha256", nullable=True),  # instead of the result, after the attempt's first reports
+    digest_column("result_sha256", nullable=True),  # instead of the result, after the attempt's first reports
     Column("retryable", Boolean, nullable=False),
-    _time("received_at"),
-    **_TABLE,
+    time_column("received_at"),
+    **OPTIONS,
 )
 worker_receipts: Final = Table(
     # Receipts of worker messages, by instance and message id.
     "worker_receipts",
     metadata,
-    _id("instance_id", primary_key=True),
-    _id("attempt_id"),
-    _id("message_id", primary_key=True),
-    _digest("content_sha256"),
-    _digest("report_sha256", nullable=True),  # only for finish: finds the same report with another id
+    id_column("instance_id", primary_key=True),
+    id_column("attempt_id"),
+    id_column("message_id", primary_key=True),
+    digest_column("content_sha256"),
+    digest_column("report_sha256", nullable=True),  # only for finish: finds the same report with another id
     Column("receipt", MEDIUMTEXT, nullable=False),
-    _time("created_at"),
+    time_column("created_at"),
     Index("ix_worker_receipts_report", "attempt_id", "report_sha256"),
-    **_TABLE,
+    **OPTIONS,
 )
 worker_instances: Final = Table(
     "worker_instances",
     metadata,
-    _id("instance_id", primary_key=True),
+    id_column("instance_id", primary_key=True),
     # Values from the first hello, which never change.
-    _id("namespace_id"),
-    _id("application_id"),
-    _id("credential_id"),
-    _id("queue_id"),
-    _digest("secret_sha256"),
-    _digest("registration_sha256"),
+    id_column("namespace_id"),
+    id_column("application_id"),
+    id_column("credential_id"),
+    id_column("queue_id"),
+    digest_column("secret_sha256"),
+    digest_column("registration_sha256"),
     Column("capacity_max", INTEGER(unsigned=True), nullable=False),
     Column("cancellation_notifications", Boolean, nullable=False),
     Column("concurrency_keys", Boolean, nullable=False),
     # The newest session. It replaces all earlier ones.
     Column("revision", BIGINT(unsigned=True), nullable=False),
-    _time("session_until"),
+    time_column("session_until"),
     Column("node", String(64), nullable=False),
     Column("sequence", BIGINT(unsigned=True), nullable=False),  # 0 before the session's first capacity
     Column("capacity", INTEGER(unsigned=True), nullable=False),
     Column("drain", Boolean, nullable=False),
-    _time("created_at"),
-    _time("updated_at"),
-    **_TABLE,
+    time_column("created_at"),
+    time_column("updated_at"),
+    **OPTIONS,
 )
 concurrency_permits: Final = Table(
     # Only one attempt at a time for each key of a queue. The token grows with each holder, to recognise an older one.
     "concurrency_permits",
     metadata,
-    _id("queue_id", primary_key=True),
+    id_column("queue_id", primary_key=True),
     Column("concurrency_key", String(128), primary_key=True),
-    _id("attempt_id", nullable=True),  # NULL if no attempt has it
+    id_column("attempt_id", nullable=True),  # NULL if no attempt has it
     Column("token", BIGINT(unsigned=True), nullable=False),
-    _time("updated_at"),
-    **_TABLE,
+    time_column("updated_at"),
+    **OPTIONS,
 )
 queue_starts: Final = Table(
     # The number of starts in each window. The first start in a window deletes the rows of old windows.
     "queue_starts",
     metadata,
-    _id("queue_id", primary_key=True),
-    _time_key("window_start"),
+    id_column("queue_id", primary_key=True),
+    time_key("window_start"),
     Column("starts", INTEGER(unsigned=True), nullable=False),
-    **_TABLE,
+    **OPTIONS,
 )
 queue_removals: Final = Table(
     # When the newest task that retention has removed was finished. Not in `queues`, whose rows every ledger locks.
     "queue_removals",
     metadata,
-    _id("queue_id", primary_key=True),
-    _time("removed_until"),
-    **_TABLE,
+    id_column("queue_id", primary_key=True),
+    time_column("removed_until"),
+    **OPTIONS,
 )
 schedules: Final = Table(
     "schedules",
     metadata,
-    _id("schedule_id", primary_key=True),
-    _id("namespace_id"),
-    _id("application_id"),
-    _id("queue_id"),
+    id_column("schedule_id", primary_key=True),
+    id_column("namespace_id"),
+    id_column("application_id"),
+    id_column("queue_id"),
     Column("name", String(64), nullable=False),
     Column("cron", String(256), nullable=True),
     Column("zone", String(64), nullable=True),
@@ -391,34 +365,34 @@ schedules: Final = Table(
     Column("handler", String(128), nullable=False),
     Column("template", MEDIUMTEXT, nullable=False),  # a SubmitTask
     Column("template_bytes", Integer, nullable=False),
-    _digest("template_sha256"),
-    _time("next_at"),  # the first occurrence that is neither a task nor skipped
-    _time("due_at", nullable=True),  # the next turn: not before next_at, and NULL while paused
-    _time("catch_up_until", nullable=True),  # the end of a downtime whose occurrences still run one by one
-    _id("last_task_id", nullable=True),
-    _time("last_run_at", nullable=True),
+    digest_column("template_sha256"),
+    time_column("next_at"),  # the first occurrence that is neither a task nor skipped
+    time_column("due_at", nullable=True),  # the next turn: not before next_at, and NULL while paused
+    time_column("catch_up_until", nullable=True),  # the end of a downtime whose occurrences still run one by one
+    id_column("last_task_id", nullable=True),
+    time_column("last_run_at", nullable=True),
     Column("last_error", String(255), nullable=True),
     Column("skipped_missed", BigInteger, nullable=False),
     Column("skipped_overlap", BigInteger, nullable=False),
-    _time("created_at"),
-    _time("updated_at"),
+    time_column("created_at"),
+    time_column("updated_at"),
     UniqueConstraint("queue_id", "name", "application_id", name="uq_schedules_name"),
     Index("ix_schedules_due", "due_at"),
     Index("ix_schedules_failing", "last_error"),
-    **_TABLE,
+    **OPTIONS,
 )
 audit: Final = Table(
     "audit",
     metadata,
     Column("audit_no", BIGINT(unsigned=True), primary_key=True, autoincrement=True),
-    _id("namespace_id"),
-    _id("queue_id"),
+    id_column("namespace_id"),
+    id_column("queue_id"),
     Column("actor", String(64), nullable=False),  # a credential's id, or a node's name
     Column("action", String(32, collation="ascii_bin"), nullable=False),
-    _id("object_id"),
+    id_column("object_id"),
     Column("details", MEDIUMTEXT, nullable=False),  # canonical JSON; never a payload or a result
     Column("evidence", MEDIUMTEXT, nullable=True),  # a person's evidence as canonical JSON; only shown in the audit
-    _time("at"),
+    time_column("at"),
     Index("ix_audit_object", "object_id", "audit_no"),
-    **_TABLE,
+    **OPTIONS,
 )
