@@ -64,7 +64,7 @@ def _after(expression: str, zone: str, moment: datetime) -> datetime:
     if len(fields) != _FIELDS:
         raise InvalidValue("cron", "must have five fields: minute, hour, day of month, month, day of week")
     if zone not in _zones():
-        raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin")
+        raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin (case matters)")
     search = _next_match if "*" in {fields[0][0], fields[1][0]} else _next_fixed
     try:
         found = search(" ".join(fields), ZoneInfo(zone), moment.replace(tzinfo=UTC))

@@ -11,6 +11,7 @@ from msgspec import UNSET
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.schedules import CatchUp, DeclareSchedule, Overlap
+from orbit.protocol.json.values import parse_time
 from orbit.server.decide import submission
 from orbit.server.decide.recurrence import Cron, Interval, Rule
 
@@ -61,6 +62,15 @@ def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict
         "template_bytes": len(template),
         "template_sha256": submission.digest(request.task, payload),
     }
+
+
+def check_run_key(key: str) -> None:
+    """Raise InvalidValue for a key with which an extra task would pass for an occurrence."""
+    try:
+        parse_time(key.partition("@")[2], "")
+    except InvalidValue:
+        return
+    raise InvalidValue("Idempotency-Key", "must not have the form NAME@TIME, which is the key of an occurrence")
 
 
 def rule_of(row: Mapping[str, Any]) -> Rule:

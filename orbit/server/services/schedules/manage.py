@@ -137,7 +137,8 @@ async def set_paused(platform: Platform, caller: Caller, name: str, *, paused: b
 
 
 async def run(platform: Platform, caller: Caller, key: str, name: str, trace: TraceContext | None) -> TaskAccepted:
-    """Submit a schedule's task now, once for each key. The planned times do not change."""
+    """Submit a schedule's task now, once for each key. The planned times do not change. Also raises InvalidValue."""
+    decide.check_run_key(key)
     task_id, digest = new_id(), hashlib.sha256(f"{caller.queue_id} {name}".encode()).hexdigest()
 
     async def work(tx: Transaction) -> None:

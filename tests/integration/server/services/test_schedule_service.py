@@ -278,3 +278,11 @@ async def test_a_retry_has_time_to_start_although_the_delay_left_none(node: Node
     window = "SELECT TIMESTAMPDIFF(SECOND, created_at, latest_start_at) FROM tasks WHERE queue_id = :id"
     first, second = await rows(node, window, id=api.queue_id)
     assert first == second > (0,)
+
+
+async def test_an_extra_run_cannot_pass_for_an_occurrence(node: Node, api: Api) -> None:
+    key = f"report@{(await declare(api)).json()['next_at']}"
+    answer = await api.http.post("/v1/schedules/report/run", headers={"Idempotency-Key": key})
+    assert (answer.status_code, answer.json()["message"].split(":")[0]) == (400, "Idempotency-Key")
+    await api.http.post("/v1/schedules/report/run", headers={"Idempotency-Key": "report@noon"})
+    assert await keys(node, api) == ["report@noon"]
