@@ -72,8 +72,8 @@ class OrbitClient(ScheduleMethods):
     The platform answers a repeated key with the first outcome. With other arguments, the same key gives
     IDEMPOTENCY_CONFLICT.
 
-    Calls of `submit_task` that come at the same time share requests, and so do calls of `get_task`. This delays none of
-    them, and each gets its own result, as if it had been sent alone.
+    Calls of `submit_task` that come at the same time share requests, and so do calls of `get_task`. Each
+    gets its own result, as if it had been sent alone.
 
     All methods raise HTTPError, TransportError and InvalidRequest. If a call is cancelled, its outcome is unknown, and
     no resources stay open. Ids are 32 hexadecimal digits.

@@ -47,14 +47,15 @@ class Pool(Generic[C]):
         except TimeoutError:
             raise TransportError("all connections are busy", outcome_unknown=False) from None
         try:
-            connection = await self._take(tls)
+            connection, suspended_s = await self._take(tls), lease_clock.suspended_s()
             try:
                 yield connection
             except BaseException:
                 await self._discard(connection)
                 raise
-            if self._closed:
-                await self._discard(connection)  # it may have been connecting when the pool was closed
+            # It may have been connecting when the pool was closed, or have had its answer before a suspension.
+            if self._closed or lease_clock.suspended_s() - suspended_s > self._idle_s:
+                await self._discard(connection)
             else:
                 self._idle.append((lease_clock.now(), connection))
         finally:

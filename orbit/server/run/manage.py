@@ -102,7 +102,7 @@ def create(*, output: Path, **given: Any) -> None:
 def rotate(credential_id: str, *, keep_old_for: timedelta | None, output: Path) -> None:
     """Replace a credential by a new one with the same access.
 
-    Both are valid now. Give the new file to all programs that use the old one and restart them. Then revoke the old
+    Both are valid now. Give the new file to all programs that use the old one. Then revoke the old
     one, unless you have used --keep-old-for.
     """
     dsn = database(Environment(os.environ))

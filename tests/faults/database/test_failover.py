@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from tests.support.database.group import Member
 
+pytestmark = pytest.mark.long
+
 ROWS = Statement("SELECT COUNT(*) FROM t")
 WAITING = "SELECT id FROM performance_schema.processlist WHERE state = 'Executing hook on transaction begin.'"
 

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.long
+
 TASKS = 60
 GRACE_S = 20.0
 """Only a busy machine needs more than a second."""

@@ -18,6 +18,8 @@ from tests.support.checkout import ROOT
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+pytestmark = pytest.mark.long
+
 ID = "a" * 32
 STEP_S = 0.05
 WAIT_S = 30.0

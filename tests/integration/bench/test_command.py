@@ -8,12 +8,16 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from tests.support.checkout import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.sandbox import MySQLServer
+
+pytestmark = pytest.mark.long
 
 
 def bench(*arguments: str, **variables: str) -> list[dict[str, Any]]:

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
+pytestmark = pytest.mark.long
+
 PANELS: Final[list[str]] = [
     target["expr"]
     for panel in json.loads((ROOT / "docs/monitoring/dashboard.json").read_text())["panels"]

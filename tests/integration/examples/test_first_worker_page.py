@@ -10,6 +10,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.support.checkout import ROOT
 from tests.support.processes.orbit_dev import Dev
 from tests.support.processes.sandbox_runs import rest
@@ -17,6 +19,8 @@ from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
+
+pytestmark = pytest.mark.long
 
 PAGE = (ROOT / "docs" / "first-worker.md").read_text()
 CLOSING_LINE = r"worker_drained=true started=5 confirmed=5 running=0"

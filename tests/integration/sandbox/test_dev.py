@@ -9,12 +9,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import httpx
+import pytest
 
 from tests.support.processes.orbit_dev import Dev
 from tests.support.processes.sandbox_runs import rest
 
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
+
+pytestmark = pytest.mark.long
 
 
 def test_one_command_shows_a_success_a_retry_a_cancellation_and_a_review(runs: Runs) -> None:

@@ -23,6 +23,8 @@ from tests.support.processes.waiting import wait_until
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
 
+pytestmark = pytest.mark.long
+
 
 def refused(address: tuple[str, int]) -> bool:
     with socket.socket() as probe:

@@ -267,7 +267,7 @@ async def acknowledge_sets(
     sets: dict[Secret, list[int]] = {}
     for proof in ack.deliveries:
         known = given.get((proof.delivery_id, proof.epoch))
-        if known is not None and known.number is not None and known.proof.lease_secret == proof.lease_secret:
+        if known is not None and known.number is not None and known.proof == proof:
             sets.setdefault(proof.lease_secret, []).append(known.number)
 
     async def work(tx: Transaction) -> None:

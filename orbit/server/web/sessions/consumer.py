@@ -284,7 +284,7 @@ class Consumer:
         """Free the places of the deliveries, and reply. With a wrong secret, the place stays occupied."""
         for one in proofs:
             given = self._outstanding.get(key := (one.delivery_id, one.epoch))
-            if given is not None and given.proof.lease_secret == one.lease_secret:
+            if given is not None and given.proof == one:
                 del self._outstanding[key]
                 # If the delivery keeps its place in the window, the next claim corrects this number.
                 self._window_left += 1

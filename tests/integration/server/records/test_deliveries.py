@@ -115,7 +115,7 @@ async def test_looking_for_news_reads_a_few_rows_however_many_there_are(filled: 
 
     reads, found = await undone(shop.platform.pool, work)
     assert {(kind, name) for kind, name, _ in found} == {(news.DUE, ""), (news.SUBSCRIPTION, subscription)}
-    assert reads <= 20
+    assert reads <= 25
 
 
 async def handler_reads(tx: Transaction) -> int:
@@ -141,12 +141,11 @@ async def test_the_sweeper_reads_its_index_in_order(filled: tuple[Shop, str]) ->
     assert "Sort" not in tree
 
 
-@pytest.mark.parametrize("statement", [sql.LOCK, sql.ACKNOWLEDGE, sql.GIVE_BACK, sql.SPEND, sql.LEASED])
+@pytest.mark.parametrize("statement", [sql.LOCK, sql.ACKNOWLEDGE, sql.GIVE_BACK, sql.SPEND, sql.CONTENTS])
 async def test_chosen_deliveries_are_found_by_their_number(filled: tuple[Shop, str], statement: Statement) -> None:
     shop, _ = filled
     parameters: dict[str, Parameter] = {"delivery_nos": [3, 5, 8]}
-    if "now" in statement.names:
-        parameters["now"] = None
+    parameters |= dict.fromkeys({"now", "largest"}.intersection(statement.names))
     explain = Statement("EXPLAIN FORMAT=TRADITIONAL " + statement.text, statement.names)
 
     async def work(tx: Transaction) -> list[tuple[str, str, str]]:

@@ -200,7 +200,9 @@ async def test_a_frame_of_the_largest_size_may_come_byte_by_byte(
     request = said("consumer.capacity", {"sequence": "1", "capacity": 7}, session_id=session_id)
     async with bounded(process.pid, 8 * MIB):
         await connection.send(frame(TEXT, request.ljust(512 * 1024)), piece=1)
-        ((_, answer),) = await connection.frames(1)
+        answer = b""
+        while not answer.startswith(b'{"'):  # on a slow machine, a ping comes first
+            *_, (_, answer) = await connection.frames(1)
     assert json.loads(answer)["body"]["capacity"] == 7
 
 

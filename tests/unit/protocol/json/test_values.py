@@ -225,7 +225,8 @@ def test_no_code_compares_a_secret_as_text() -> None:
             continue
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.Eq | ast.NotEq):
-                names = re.findall(r"\w+", ast.unparse(node))
+                # The time for comparing a digest tells nothing about its secret.
+                names = [one for one in re.findall(r"\w+", ast.unparse(node)) if not one.endswith("_sha256")]
                 compared += [f"{path}:{node.lineno}" for name in names if re.match(r"token|.*(secret|password)", name)]
     assert compared == []
 

@@ -21,6 +21,7 @@ from orbit.protocol.events.leases import SetAck
 from orbit.protocol.http.tasks import DeliveryState, GrantAttempts
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
+from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.run.sweep import Sweeper
 from orbit.server.services.events import administration, deliveries
 from orbit.server.wake import subscription_key
@@ -44,6 +45,13 @@ def quiet_dsn(mysql: MySQLServer) -> Iterator[DSN]:
     """A platform database without a running sweeper."""
     with fresh_platform(mysql) as dsn:
         yield dsn
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_leases(quiet_dsn):
+    """They would end during a later test, whose sweeper would count them."""
+    with admin_cursor(quiet_dsn) as cursor:
+        cursor.execute("UPDATE deliveries SET lease_until = UTC_TIMESTAMP() + INTERVAL 1 DAY WHERE state = 'LEASED'")
 
 
 @pytest.fixture

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from orbit.protocol.limits import Limits
 from orbit.sdk import WorkerDisconnected
 from tests.support.sdk.working import at_work
@@ -12,6 +14,8 @@ from tests.support.wire.worker_client import WorkerClient, registration
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
+
+pytestmark = pytest.mark.long
 
 DEADLINE_S = 90.0
 
