@@ -16,7 +16,8 @@ ROOT = Path(orbit.server.__file__).parent
 GUARDED = ("tasks", "events", "deliveries")
 _VERBS = {"insert": "insert", "update": "update", "delete": "delete", "InsertRows": "insert", "UpdateRows": "update"}
 _TEXT = re.compile(
-    r"\s*(INSERT|REPLACE|UPDATE|DELETE|TRUNCATE)\b(?:(?!\bSELECT\b).)*?\b(tasks|events|deliveries)\b",
+    # "Delete a schedule, but not its tasks" is a sentence.
+    r"\s*(INSERT|REPLACE|UPDATE|DELETE|TRUNCATE)\b(?! (?:an?|the) )(?:(?!\bSELECT\b).)*?\b(tasks|events|deliveries)\b",
     re.IGNORECASE | re.DOTALL,
 )
 

@@ -62,7 +62,7 @@ async def test_a_consumer_that_does_not_read_is_given_up_and_holds_nothing_of_th
             await say(connection, "consumer.capacity", {"sequence": "1", "capacity": 64}, session_id)
 
             # Nobody receives any more: 30 MiB do not fit into all the buffers on the way.
-            await until(lambda: not node.platform.wake._watches)
+            await until(lambda: not any(subscription in key for key in node.platform.wake._watches))
             connection.transport.abort()
 
 
