@@ -32,7 +32,7 @@ def test_a_server_ends_with_its_killed_owner(runs: Runs) -> None:
     runs.take_linux_away()
     owner = runs.launch(sys.executable, "-c", OWNER)
     (server,) = {int(line(owner)), int(line(owner))}
-    assert server in runs.processes()
+    wait_until(lambda: server in runs.processes(), "the server to run")
 
     owner.kill()
 
@@ -44,7 +44,8 @@ def test_a_server_ends_with_its_killed_owner(runs: Runs) -> None:
 def test_all_that_a_command_started_ends_with_the_sandbox(runs: Runs, number: int, status: int) -> None:
     runs.take_linux_away()
     sandbox = runs.launch(sys.executable, "-c", SANDBOX, "sh", "-c", "setsid sh -c 'sleep 600 & echo $!; wait' & wait")
-    assert int(line(sandbox)) in runs.processes()
+    detached = int(line(sandbox))
+    wait_until(lambda: detached in runs.processes(), "the detached process to run")
 
     sandbox.send_signal(number)
 

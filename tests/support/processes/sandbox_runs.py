@@ -91,7 +91,7 @@ class Runs:
         return (self.folder / "stderr").read_text()
 
     def processes(self) -> set[int]:
-        """The running processes that have the mark."""
+        """The running processes that have the mark. One that is within exec shows no environment for a moment."""
         found = set()
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit():
