@@ -27,7 +27,7 @@ from orbit.mysql.errors import (
 )
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from receiver.inbox.outcome import InvalidEvent
-from receiver.inbox.policy import CALL_S, GROUP_LIMIT_S, NOBODYS_FAULT, group_size
+from receiver.inbox.policy import CALL_S, GROUP_LIMIT_S, blame, group_size
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.store import Store
 
@@ -162,15 +162,18 @@ class GroupedStore(Store):
             self._timer = loop.call_later(LIMITS.patience_s, self._look)
 
     def _look(self) -> None:
-        """End the wait of those who have no more time, and do not let the others wait for a slow transaction."""
+        """Do not let events wait for a slow transaction."""
         self._timer = None
+        self._end_waits()
+        self._start(overdue=True)
+
+    def _end_waits(self) -> None:
         late = {one for one in {one.caller for one in self._waiting} if self._closed or not one.may_wait()}
         no_turn = NoTurn(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
         for one in self._waiting:
             if one.caller in late:
                 one.caller.tell(one.position, no_turn)
         self._waiting = deque(one for one in self._waiting if one.caller not in late)
-        self._start(overdue=True)
 
     def _next(self) -> list[_Entry]:
         """Take the next group from those that wait, oldest first."""
@@ -201,6 +204,7 @@ class GroupedStore(Store):
         group = self._running.pop(task)
         for one in group:
             self._busy.difference_update((one.record.event.task_id, one.record.event.event_id))
+        failed = False
         try:
             verdicts = task.result()
         except asyncio.CancelledError as cancelled:
@@ -208,21 +212,25 @@ class GroupedStore(Store):
             verdicts = [unconfirmed_behind(cancelled) or unsent] * len(group)
         except Exception as error:  # noqa: BLE001 - it belongs to the callers
             verdicts = [] if self._regroup(group, calls, error) else [error] * len(group)
+            failed = True
         else:
             if calls is not None and calls.done:
                 self._slow = calls.took_s / calls.done >= SLOW_S
                 self._size = group_size(self._size, calls.done, calls.took_s, most=HANDLED)
         for one, verdict in zip(group, verdicts, strict=False):
             one.caller.tell(one.position, verdict)
-        # After the callers, whose next events can then join.
-        asyncio.get_running_loop().call_soon(self._start)
+        # After the callers: their next events can then join, or they begin an outage, in which no other is tried.
+        loop = asyncio.get_running_loop()
+        if failed:
+            loop.call_soon(self._end_waits)
+        loop.call_soon(self._start)
 
     def _regroup(self, group: list[_Entry], calls: Calls | None, error: Exception) -> bool:
         """Let the events of a failed group wait for smaller ones. Return false if the error is their verdict."""
-        errno, kind = (error.errno, error.kind) if isinstance(error, NotCommitted) else (None, None)
+        errno, kind = (error.errno, blame(error)) if isinstance(error, NotCommitted) else (None, None)
         if errno == DEADLOCK or (errno == LOCK_WAIT_TIMEOUT and self._slow):
             self._serial_until = asyncio.get_running_loop().time() + SERIAL_S
-        if len(group) == 1 or isinstance(error, CommitUnconfirmed) or kind in NOBODYS_FAULT:
+        if len(group) == 1 or isinstance(error, CommitUnconfirmed) or kind in {Kind.RECONNECT, Kind.BACK_OFF}:
             return False
         suspects = [one for one in group if calls is not None and one.record.event is calls.current]
         if calls is not None and calls.overrun is not None:

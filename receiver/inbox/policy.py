@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
 
-from orbit.mysql.errors import Kind
+from orbit.mysql.errors import Kind, NotCommitted, Stage, classify_application
 
 CALL_S: Final = 5.0
 """The time limit of one transaction."""
@@ -32,9 +32,6 @@ IN_HAND_HANDLED: Final = 256
 """A handler is slower, and other receivers can take the rest of the window meanwhile."""
 IN_HAND_BYTES: Final = 16 * 1024 * 1024
 """64 of the largest results. With much less, a few that the `breaker` holds would keep all others out."""
-
-NOBODYS_FAULT: Final = frozenset({Kind.RECONNECT, Kind.BACK_OFF})
-"""Failures that are not caused by an event. Each caller gets them, instead of all events being tried again alone."""
 
 PROBE_FIRST_S: Final = 2.0
 PROBE_LONGEST_S: Final = 30.0
@@ -109,6 +106,16 @@ def after(
     if delay_s + CALL_MIN_S > min(budget_left_s, lease_left_s):
         return GiveUp()
     return Again(delay_s)
+
+
+def blame(failure: NotCommitted) -> Kind:
+    """Return the kind of a group's failure. It is DATA if one of the events may be the cause.
+
+    A trigger on the receiver's tables can raise any number for one event, as a handler's statement can.
+    """
+    if failure.kind is Kind.BACK_OFF and failure.stage is Stage.WORKING and failure.errno is not None:
+        return classify_application(failure.errno)
+    return failure.kind
 
 
 def call_budget(*, budget_left_s: float, lease_left_s: float) -> float:

@@ -312,3 +312,27 @@ async def test_a_start_waits_for_an_orbit_that_its_proxy_does_not_reach_yet(
     assert waited == [
         f"status {status}, {media}, is not an answer from Orbit" for status, media in answers if status >= 500
     ]
+
+
+@pytest.mark.parametrize("refuses_all", [False, True])
+async def test_a_trigger_that_refuses_events_does_not_cost_their_whole_set_an_attempt(
+    receiver, variables, api, platform_dsn, refuses_all
+):
+    subscription_id = await subscribe(api)
+    tasks = await asyncio.gather(*(cancelled_task(api) for _ in range(40)))
+    refused = tasks if refuses_all else tasks[20:21]
+    receiver.sql(
+        "CREATE TRIGGER guard BEFORE INSERT ON receiver_task_views FOR EACH ROW"
+        " IF NEW.task_id IN %s THEN SIGNAL SQLSTATE '45000'; END IF",
+        refused,
+    )
+    async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
+        assert (await process.logged(message("database unavailable")))[0]["errno"] == 1644
+        if not refuses_all:
+            await process.logged(outcome("applied"), count=39)
+        process.send(signal.SIGTERM)
+        assert await process.ended() == (0, "")
+    spent = {row["task_id"] for row in deliveries(platform_dsn, subscription_id) if row["spent"]}
+    assert spent <= {*refused}
+    assert 1 <= len(spent) <= 8
+    assert {view["task_id"] for view in receiver.views()} == {*tasks} - {*refused}
