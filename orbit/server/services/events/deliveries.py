@@ -165,7 +165,8 @@ async def claim(
         claimed = Claimed(
             list(leased.values()),
             numbers,
-            more=len(numbers) == limit or len(numbers) < len(claimable.rows) - 1,  # one row has the window's count
+            # One row has the window's count, and the query finds only the first of the lost ones.
+            more=len(numbers) == limit or len(numbers) < len(claimable.rows) - 1 or bool(lost),
             window_left=max(0, window - in_window - len(set(numbers).intersection(untried))),
             full=len(numbers) < len(wanted),
         )

@@ -16,6 +16,7 @@ from orbit.protocol.events.frames import Ack, Capacity, Hello, Proof
 from orbit.protocol.json.values import Secret, format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Requested
+from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.services.access import authenticate
 from orbit.server.web.sessions.consumer import Consumer
 from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
@@ -526,6 +527,21 @@ async def test_deliveries_of_a_lost_connection_stay_leased_and_their_proof_holds
         verdicts = await again.ack(*(one.proof for one in held))
         assert [str(one.disposition) for one in verdicts] == ["ACKED", "ACKED"]
     assert await scene.deliveries() == [("ACKED", 1), ("ACKED", 1)]
+
+
+async def test_deliveries_that_were_lost_twice_follow_each_other_without_a_poll(scene, platform_dsn):
+    tasks = await scene.submit(4)
+    with admin_cursor(platform_dsn) as cursor:
+        cursor.execute(
+            "UPDATE deliveries SET attempts = 2, epoch = 2, lease_until = created_at WHERE subscription_id = %s",
+            (scene.subscription_id,),
+        )
+    async with scene.consumer() as consumer:
+        await consumer.capacity(4)
+        for task in tasks:
+            one = await consumer.delivery()
+            assert (event_of(one)["task_id"], one.attempt) == (task, 3)
+            await consumer.ack(one.proof)
 
 
 @pytest.mark.parametrize("table", ["tasks", "subscriptions"])
