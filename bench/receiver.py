@@ -122,7 +122,8 @@ class Receiver:
             self._orbit.sql(
                 "UPDATE events SET event = REPLACE(event, %s, %s) WHERE event_id = %s",
                 '"state":',
-                f'"result":"{"x" * (result_bytes - 2)}","state":',
+                # The worst case: with one emoji, Python needs four bytes for each character of a text.
+                f'"result":"\N{GRINNING FACE}{"x" * (result_bytes - 6)}","state":',
                 made[0],
             )
         for first in range(1, count, COPIES):

@@ -149,6 +149,11 @@ class Book:
         """
         return max(0, self.concurrency + self.prefetch - self._carried) if self.taking else 0
 
+    def room(self, held_bytes: int) -> int:
+        """Return how many of `held_bytes` to announce, as for `capacity`. At least 1, because 0 means "no sets"."""
+        carried = (one for one in self._held.values() if one.session != self.session)
+        return max(1, held_bytes - sum(len(one.lease.event.text.encode()) for one in carried))
+
     @property
     def _full(self) -> bool:
         # Not those whose ACK is sent: the next set can be read together with the answer, before that is recorded.

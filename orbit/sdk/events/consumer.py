@@ -276,7 +276,7 @@ class EventConsumer:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
         while True:
             capacity = self._book.capacity
-            await connection.announce(capacity, self._handling.handler.held_bytes)
+            await connection.announce(capacity, self._book.room(self._handling.handler.held_bytes))
             self._confirmed = capacity
             self._changes.notify()
             beat = lease_clock.now() + self._limits.heartbeat_s

@@ -386,3 +386,15 @@ def test_the_lease_of_a_running_handler_is_renewed_until_it_takes_too_long_or_is
     assert book.to_renew(20.0) == []
     book.renewed(replace(renewed, epoch=7), 90.0, 80.0)
     assert first.lease.deadline == 40.0
+
+
+def test_the_bytes_of_an_earlier_connection_count_until_they_are_acknowledged():
+    book, size = Book(concurrency=4, prefetch=0), len(EVENT.text)
+    book.take(lease(1))
+    assert book.room(3 * size) == 3 * size
+    book.lost()
+    book.take(lease(2))
+    assert (book.room(3 * size), book.room(size)) == (2 * size, 1)
+    book.finish(started(book))
+    book.settle([], book.batch(64, give_back=True))
+    assert book.room(3 * size) == 3 * size
