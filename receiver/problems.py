@@ -29,17 +29,6 @@ NO_QUARANTINE: Final = Problem(
 )
 
 
-def paused(subscription_id: str) -> Problem:
-    """Return the problem of a paused subscription."""
-    return Problem(
-        source="Orbit",
-        title="The subscription is paused",
-        advice="Orbit sends no events, but keeps them. To continue:",
-        command=f"orbit sub resume {subscription_id}",
-        section="OrbitDeliveriesWait",
-    )
-
-
 def problems(
     checks: Mapping[str, str | None],
     database: str | None,
@@ -206,7 +195,13 @@ def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[P
             urgent=True,
         )
     if not backlog.enabled:
-        yield paused(subscription_id)
+        yield Problem(
+            source="Orbit",
+            title="The subscription is paused",
+            advice="Orbit sends no events, but keeps them. To continue:",
+            command=f"orbit sub resume {subscription_id}",
+            section="OrbitDeliveriesWait",
+        )
     elif backlog.behind_s > BEHIND_S:
         yield Problem(
             source="Orbit",

@@ -21,10 +21,11 @@ from orbit.terminal.printer import json_option
 from receiver.binding import UNNOTICED, BindingRefused, check_binding
 from receiver.checks import advice
 from receiver.commands.run import FAILURE, run
+from receiver.commands.status import survey
 from receiver.consume import find_subscription
 from receiver.failures import EXPECTED, sentence
 from receiver.inbox.store import Store
-from receiver.problems import NO_QUARANTINE, paused
+from receiver.problems import NO_QUARANTINE
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.startup import (
     CALL_S,
@@ -91,7 +92,8 @@ def doctor(*, as_json: bool) -> None:
     """Find out why consume does not start, and say what to do.
 
     This checks the settings, the subscription, the server and the tables as `receiver consume` does when it starts, but
-    it does not end at the first problem. It also warns about privileges that the database account does not need.
+    it does not end at the first problem. It also warns about privileges that the database account does not need,
+    and about the problems that `receiver status` finds.
 
     The exit code is 0 if consume can start, and 1 otherwise.
     """
@@ -125,20 +127,24 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         dsn = load_dsn(variables)
     except WRONG:
         return
+    starts = subscribed
     async for check in _database(dsn, settings, subscribed=subscribed):
+        starts &= check.state is not State.FAILED
         yield check
+    if settings is not None and starts:
+        _, found, _ = await survey(settings, None)
+        for one in found:
+            name = "subscription" if one.source == "Orbit" else "events"
+            yield Check(state=State.WARNING, check=name, detail=one.title, advice=one.todo)
 
 
 async def _subscription(settings: ConsumeSettings) -> Check:
     name = "subscription"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            subscription = await find_subscription(client, settings)
+            await find_subscription(client, settings)
     except EXPECTED as error:
         return Check(state=State.FAILED, check=name, detail=sentence(error), advice=advice.for_subscription(error))
-    if not subscription.enabled:
-        problem = paused(subscription.subscription_id)
-        return Check(state=State.WARNING, check=name, detail=problem.title, advice=problem.todo)
     return Check(state=State.OK, check=name)
 
 

@@ -35,6 +35,7 @@ from receiver.tally import Tally
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
+    from orbit.page.problem import Problem
     from orbit.runtime.monitor import Address
     from receiver.settings import ConsumeSettings
 
@@ -83,7 +84,15 @@ def status(*, http: Address | None, as_json: bool) -> None:
 
 
 async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
-    """Ask the running instance, the database and the platform. What does not answer becomes one of the `problems`."""
+    """Return what `status` prints."""
+    found, wrong, silent = await survey(settings, http)
+    if found.get("quarantined", 0) is None:
+        wrong.append(NO_QUARANTINE)
+    return {"problems": silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]} | found
+
+
+async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[str, Any], list[Problem], list[str]]:
+    """Ask the running instance, the database and the platform. Return facts, problems, and who has not answered."""
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-status", only_reads=True) as lane,
@@ -117,12 +126,10 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
     )
-    if found.get("quarantined", 0) is None:
-        wrong.append(NO_QUARANTINE)
-    lines = [
+    silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
     ]
-    return {"problems": lines + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]} | found
+    return found, wrong, silent
 
 
 async def answered(asking: Coroutine[Any, Any, T]) -> T | str:

@@ -7,8 +7,9 @@ from unittest.mock import ANY
 
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.commands.doctor import diagnose
+from receiver.commands.status import collect
 from receiver.inbox.store import Store
-from receiver.settings import load
+from receiver.settings import load, load_consume
 from receiver.testing import make_event
 from tests.support.receiver.process import ReceiverProcess, cancelled_task
 
@@ -88,9 +89,24 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     finally:
         receiver.sql(f"DROP ROLE `{role}`")
     assert warnings == [
-        ("subscription", "The subscription is paused"),
         ("COMMIT", ANY),
         ("server and tables", "added index receiver_inbox.by_date"),
         ("server and tables", "the account may also DELETE, DROP"),
         ("your function", f"MySQL cannot roll back changes of {run.database}.old_orders"),
+        ("subscription", "The subscription is paused"),
     ]
+
+
+async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_dsn):
+    for _ in range(2):
+        await cancelled_task(api)
+    with admin_cursor(platform_dsn) as cursor:
+        for state in ("EXPIRED", "ACKED"):
+            cursor.execute(
+                "UPDATE deliveries SET state = %s WHERE subscription_id = %s AND state = 'PENDING' LIMIT 1",
+                (state, variables["ORBIT_SUBSCRIPTION_ID"]),
+            )
+    problems = (await collect(load_consume(variables), None))["problems"]
+    warnings = [detail for _, check, detail in await found(variables) if detail and check != "COMMIT"]
+    assert len(problems) == 2
+    assert all(warning in problem for warning, problem in zip(warnings, problems, strict=True))
