@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, overload
 
 import msgspec
 from msgspec import UNSET
@@ -16,7 +17,7 @@ from orbit.server.decide import submission
 from orbit.server.decide.recurrence import Cron, Interval, Rule
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
     from orbit.protocol.json.strict import Value
     from orbit.protocol.limits import Limits
@@ -26,7 +27,7 @@ ON_TIME: Final = timedelta(seconds=5)
 TOLERATED: Final = timedelta(seconds=60)
 """Without catching up, a single occurrence may be so late. It may only have waited for other schedules."""
 WALK: Final = 2_000
-"""So many occurrences are looked at in one turn. It must be more than the largest `catch_up_limit`."""
+"""So many times of a cron expression are looked at in one turn. It must be more than the largest `catch_up_limit`."""
 _WAIT_FOR_TASK: Final = timedelta(seconds=1)
 _LONGEST_WAIT: Final = timedelta(seconds=60)
 
@@ -80,23 +81,44 @@ def rule_of(row: Mapping[str, Any]) -> Rule:
     return Interval(timedelta(milliseconds=row["every_ms"]), row["next_at"])
 
 
-def due_times(rule: Rule, next_at: datetime, now: datetime) -> tuple[int, list[datetime], datetime]:
-    """Return at most WALK due times, with the number of those before them and the first time after them."""
-    earlier, times = 0, list[datetime]()
+@dataclass(frozen=True, slots=True)
+class _Steps(Sequence[datetime]):
+    """Times of an interval, computed only when asked for. So the length of a downtime costs nothing."""
+
+    first: datetime
+    step: timedelta
+    numbers: range
+
+    def __len__(self) -> int:
+        return len(self.numbers)
+
+    @overload
+    def __getitem__(self, index: int) -> datetime: ...
+    @overload
+    def __getitem__(self, index: slice) -> _Steps: ...
+    def __getitem__(self, index: int | slice) -> datetime | _Steps:
+        if isinstance(index, slice):
+            return _Steps(self.first, self.step, self.numbers[index])
+        return self.first + self.numbers[index] * self.step
+
+
+def due_times(rule: Rule, next_at: datetime, now: datetime) -> tuple[Sequence[datetime], datetime]:
+    """Return the due times, of a cron expression only the first WALK, and the first time after them."""
     if isinstance(rule, Interval):
-        earlier = max(0, (now - next_at) // rule.step + 1 - WALK)
-        next_at += earlier * rule.step
+        steps = _Steps(next_at, rule.step, range((now - next_at) // rule.step + 1))
+        return steps, next_at + len(steps) * rule.step
+    times: list[datetime] = []
     while next_at <= now and len(times) < WALK:
         times.append(next_at)
         next_at = rule.after(next_at)
-    return earlier, times, next_at
+    return times, next_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
     """What to do with a due schedule. Each occurrence before `next_at` is in `run`, or counted as skipped.
 
-    `due_at` is the time of its next turn, and `walked` a measure of the work for this one.
+    `due_at` is the time of its next turn, and `walked` how many times of a cron expression this one has searched.
     """
 
     run: Sequence[datetime] = ()
@@ -110,12 +132,14 @@ class Turn:
 
 def turn(row: Mapping[str, Any], now: datetime, *, busy_since: datetime | None, room: int) -> Turn:
     """Decide on at most `room` (1 or more) tasks for a due schedule. It is busy while its last task is open."""
-    late = now - row["next_at"] > ON_TIME
-    if row["overlap"] == Overlap.SKIP and row["catch_up"] == CatchUp.ALL and (late or row["catch_up_until"]):
-        return _one_by_one(row, now, busy_since)
-    earlier, times, following = due_times(rule_of(row), row["next_at"], now)
+    rule, late = rule_of(row), now - row["next_at"] > ON_TIME
+    in_turn = row["overlap"] == Overlap.SKIP and row["catch_up"] == CatchUp.ALL
+    # With a short interval, several occurrences are due before the schedule counts as late.
+    if in_turn and (late or row["catch_up_until"] or rule.after(row["next_at"]) <= now):
+        return _one_by_one(row, rule, now, busy_since)
+    times, following = due_times(rule, row["next_at"], now)
     kept = _caught_up(row, times, now) if late else times
-    missed, overlap = earlier + len(times) - len(kept), 0
+    missed, overlap = len(times) - len(kept), 0
     if following <= now:
         room = 0  # the latest ones are not known yet
     elif row["overlap"] == Overlap.SKIP:
@@ -124,10 +148,11 @@ def turn(row: Mapping[str, Any], now: datetime, *, busy_since: datetime | None, 
     next_at = kept[room] if len(kept) > room else following
     # A schedule that is still due goes behind the others.
     due_at = max(now, next_at)
-    return Turn(run=kept[:room], missed=missed, overlap=overlap, next_at=next_at, due_at=due_at, walked=len(times))
+    walked = len(times) if isinstance(rule, Cron) else 0
+    return Turn(run=list(kept[:room]), missed=missed, overlap=overlap, next_at=next_at, due_at=due_at, walked=walked)
 
 
-def _one_by_one(row: Mapping[str, Any], now: datetime, busy_since: datetime | None) -> Turn:
+def _one_by_one(row: Mapping[str, Any], rule: Rule, now: datetime, busy_since: datetime | None) -> Turn:
     """Run the occurrences of a downtime in turn. Skip those that come meanwhile, or slow tasks never catch up."""
     until = row["catch_up_until"]
     if until is None or now - row["due_at"] > ON_TIME:
@@ -135,28 +160,27 @@ def _one_by_one(row: Mapping[str, Any], now: datetime, busy_since: datetime | No
     elif busy_since and row["next_at"] <= until:
         wait = min(max((now - busy_since) / 4, _WAIT_FOR_TASK), _LONGEST_WAIT)
         return Turn(next_at=row["next_at"], due_at=now + wait, catch_up_until=until)
-    rule = rule_of(row)
-    earlier, times, following = due_times(rule, row["next_at"], until)
+    times, following = due_times(rule, row["next_at"], until)
     kept, all_known = _caught_up(row, times, now), following > until
-    run = kept[:1] if all_known and not busy_since else []
-    passed, later = 0, list[datetime]()
+    run = list(kept[:1]) if all_known and not busy_since else []
+    later: Sequence[datetime] = ()
     if len(kept) > len(run):
         next_at, due_at = kept[len(run)], now + _WAIT_FOR_TASK if all_known else now
     else:
-        passed, later, next_at = due_times(rule, following, now)
+        later, next_at = due_times(rule, following, now)
         due_at = max(now, next_at)
     return Turn(
         run=run,
-        missed=earlier + len(times) - len(kept),
-        overlap=passed + len(later),
+        missed=len(times) - len(kept),
+        overlap=len(later),
         next_at=next_at,
         due_at=due_at,
         catch_up_until=until if next_at <= now else None,
-        walked=len(times) + len(later),
+        walked=len(times) + len(later) if isinstance(rule, Cron) else 0,
     )
 
 
-def _caught_up(row: Mapping[str, Any], times: list[datetime], now: datetime) -> list[datetime]:
+def _caught_up(row: Mapping[str, Any], times: Sequence[datetime], now: datetime) -> Sequence[datetime]:
     if row["catch_up"] == CatchUp.ALL:
         return times[-row["catch_up_limit"] :]
     if row["catch_up"] == CatchUp.NONE and now - times[-1] > (TOLERATED if len(times) == 1 else ON_TIME):

@@ -28,7 +28,7 @@ from orbit.protocol.http.tasks import TaskAccepted
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide import schedule as decide
 from orbit.server.offload import offload
-from orbit.server.records import queues
+from orbit.server.records import names
 from orbit.server.records import schedules as sql
 from orbit.server.records.ledger import Ledger
 from orbit.server.services import audit
@@ -70,19 +70,20 @@ async def declare(
     await check_queue(platform.pool, caller, request.task.queue_id, platform.limits)
     wanted = await offload(len(bytes(request.task.payload)), decide.columns_of, request, payload, platform.limits)
 
-    async def work(tx: Transaction) -> tuple[Row, bool]:
+    async def work(tx: Transaction) -> tuple[Row, bool, int]:
         row = await _find(tx, sql.LOCK, caller, name)
         if row is None and only is Only.UPDATE:
             raise not_found("schedule")
         if row is None:
             new = _new(caller, name, wanted, await _now(tx))
-            # One creation at a time, for the name and for the limit.
-            await tx.fetch(queues.LOCK, {"queue_id": caller.queue_id})
+            # One creation at a time, for the name and for the limit. The queue's row would hold up every ledger; the
+            # namespace's holds up only other creations. It is first in the order of locks, and none is held yet.
+            await tx.fetch(names.LOCK_NAMESPACE, {"namespace_id": caller.namespace_id})
             if (row := await _find(tx, sql.LOCK, caller, name)) is None:
                 await _create(tx, caller, new, platform.limits.schedules_per_queue)
-                return new, True
+                return new, True, 0
         if all(row[one] == wanted[one] for one in _DEFINITION):
-            return row, False
+            return row, False, 0
         if only is Only.CREATE:
             raise ApiError(ErrorCode.STATE_CONFLICT, "a schedule with this name exists, with another definition")
         now, changes = await _now(tx), dict(wanted)
@@ -91,9 +92,11 @@ async def declare(
             changes["next_at"] = _first_time(row | wanted | {"next_at": now.replace(microsecond=0)}, now)
         if row["due_at"] is not None:
             changes["due_at"] = max(now, (row | changes)["next_at"])
-        return await _change(tx, caller, "schedule.update", row, changes | {"updated_at": now}), False
+        changed = await _change(tx, caller, "schedule.update", row, changes | {"updated_at": now})
+        return changed, False, changed["skipped_missed"] - row["skipped_missed"]
 
-    row, created = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    row, created, missed = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    platform.tally.occurrences.update(missed=missed)
     return _whole(row), created
 
 
@@ -122,18 +125,21 @@ async def of_queue(tx: Transaction, queue_id: str, after: str = "", count: int =
 async def set_paused(platform: Platform, caller: Caller, name: str, *, paused: bool) -> ScheduleSummary:
     """Pause or resume a schedule. Times during a pause are neither caught up nor counted."""
 
-    async def work(tx: Transaction) -> Row:
+    async def work(tx: Transaction) -> tuple[Row, int]:
         row = await _existing(tx, sql.LOCK, caller, name)
         if paused == (row["due_at"] is None):
-            return row
+            return row, 0
         now = await _now(tx)
         if paused:
             action, changes = "schedule.pause", _abandon_due(row, now) | {"due_at": None}
         else:
             action, changes = "schedule.resume", dict.fromkeys(("next_at", "due_at"), _first_time(row, now))
-        return await _change(tx, caller, action, row, changes | {"updated_at": now})
+        changed = await _change(tx, caller, action, row, changes | {"updated_at": now})
+        return changed, changed["skipped_missed"] - row["skipped_missed"]
 
-    return _shown(ScheduleSummary, await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
+    row, missed = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+    platform.tally.occurrences.update(missed=missed)
+    return _shown(ScheduleSummary, row)
 
 
 async def run(platform: Platform, caller: Caller, key: str, name: str, trace: TraceContext | None) -> TaskAccepted:
@@ -201,12 +207,12 @@ def _first_time(row: Row, now: datetime) -> datetime:
 
 
 def _abandon_due(row: Row, now: datetime) -> Row:
-    """Return the changes that count as missed what is due, but has no task yet."""
+    """Return the changes that count as missed what is due, but has no task yet: for cron, at most WALK times."""
     missed = 0
     if row["due_at"] is not None:
         with suppress(InvalidValue):  # a schedule whose zone is gone can still be paused and repaired
-            earlier, times, _ = decide.due_times(decide.rule_of(row), row["next_at"], now)
-            missed = earlier + len(times)
+            times, _ = decide.due_times(decide.rule_of(row), row["next_at"], now)
+            missed = len(times)
     return {"skipped_missed": row["skipped_missed"] + missed, "last_error": None, "catch_up_until": None}
 
 

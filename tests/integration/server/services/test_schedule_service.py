@@ -15,6 +15,7 @@ from orbit.protocol.limits import Limits
 from orbit.server.records import depths, news, queues
 from orbit.server.records import schedules as sql
 from orbit.server.run.monitor import Monitor
+from orbit.server.services import audit
 from orbit.server.services.schedules.fire import fire_due
 from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
 from tests.support.platform.rows import DEADLINE_S, rows
@@ -286,3 +287,59 @@ async def test_an_extra_run_cannot_pass_for_an_occurrence(node: Node, api: Api) 
     assert (answer.status_code, answer.json()["message"].split(":")[0]) == (400, "Idempotency-Key")
     await api.http.post("/v1/schedules/report/run", headers={"Idempotency-Key": "report@noon"})
     assert await keys(node, api) == ["report@noon"]
+
+
+async def test_a_creation_holds_up_neither_submissions_nor_occurrences(
+    node: Node, api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inserted, done, note = asyncio.Event(), asyncio.Event(), audit.note
+
+    async def note_later(*given: Any) -> None:
+        inserted.set()
+        await done.wait()
+        await note(*given)
+
+    await declare(api)
+    monkeypatch.setattr(audit, "note", note_later)
+    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
+        creation = group.create_task(declare(api, "new"))
+        await inserted.wait()
+        assert (await api.submit("beside")).status_code == 201
+        due = (
+            "UPDATE schedules SET next_at = UTC_TIMESTAMP(), due_at = next_at WHERE queue_id = :id AND name = 'report'"
+        )
+        await rows(node, due, id=api.queue_id)
+        while len(await keys(node, api)) < 2:
+            await fire_due(node.platform)
+        assert not creation.done()
+        done.set()
+    assert creation.result().status_code == 201
+
+
+@pytest.mark.parametrize("catch_up", ["LATEST", "ALL"])
+async def test_intervals_recover_from_a_long_downtime_together(node: Node, api: Api, catch_up: str) -> None:
+    for name in "abcde":
+        await declare(api, name, catch_up=catch_up, catch_up_limit=1_000)
+    await let_pass(node, api, 9_000)
+    # The tasks of one transaction have the same time. The node and the two calls of `let_pass` can share the rows.
+    made = "SELECT COUNT(*), COUNT(DISTINCT created_at) <= 3 FROM tasks WHERE queue_id = :id"
+    assert await rows(node, made, id=api.queue_id) == [(5, 1)]
+
+
+@pytest.mark.parametrize("change", ["pause", "retime"])
+@pytest.mark.parametrize(("timing", "counted"), [({}, 3_000), ({"cron": "@hourly"}, 2_000)], ids=["interval", "cron"])
+async def test_what_a_change_abandons_reaches_the_metric(
+    node: Node, api: Api, change: str, timing: dict[str, Any], counted: int
+) -> None:
+    async def missed() -> float:
+        metrics = Scraped((await Monitor(node.platform, node.app.state.sweeper).metrics()).body.decode())
+        return metrics["orbit_schedule_occurrences_total", "missed"]
+
+    await declare(api, **timing)
+    # As after a failure: far behind, but its next turn has not come.
+    behind = "next_at = next_at - INTERVAL 3000 HOUR, due_at = due_at + INTERVAL 1 HOUR"
+    await rows(node, f"UPDATE schedules SET {behind} WHERE queue_id = :id", id=api.queue_id)
+    before = await missed()
+    for _ in range(2):
+        await (api.http.post("/v1/schedules/report/pause") if change == "pause" else declare(api, cron="@yearly"))
+    assert (await show(api))["skipped"]["missed"] == await missed() - before == counted

@@ -78,3 +78,16 @@ def test_a_second_downtime_is_caught_up_too(row: dict[str, Any]) -> None:
     row |= {"catch_up": "ALL", "overlap": "SKIP", "catch_up_until": FIRST, "due_at": FIRST + MINUTE}
     made = turn(row, FIRST + 9 * MINUTE, busy_since=None, room=100)
     assert (made.run, made.overlap, made.catch_up_until) == ([FIRST + 7 * MINUTE], 0, FIRST + 9 * MINUTE)
+
+
+@pytest.mark.parametrize("stall_s", [1, 4, 6])
+def test_a_short_stall_is_caught_up_like_a_long_one(stall_s: int) -> None:
+    row: dict[str, Any] = {"cron": None, "every_ms": 1_000, "catch_up": "ALL", "catch_up_limit": 100, "overlap": "SKIP"}
+    row |= {"next_at": FIRST, "catch_up_until": None}
+    due = [FIRST + timedelta(seconds=one) for one in range(stall_s + 1)]
+    now, run = due[-1], list[datetime]()
+    while row["next_at"] <= due[-1]:
+        made = turn(row, now, busy_since=None, room=100)
+        row |= {"next_at": made.next_at, "due_at": made.due_at, "catch_up_until": made.catch_up_until}
+        now, run = made.due_at, [*run, *made.run]
+    assert (run, row["catch_up_until"]) == (due, None)
