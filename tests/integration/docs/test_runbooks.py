@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.server.services.schedules.fire import fire_due
 from tests.support.contract.pages import Page
 from tests.support.platform.deliveries import fresh_platform
 from tests.support.platform.nodes import running_node
@@ -72,6 +74,34 @@ async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_pau
     assert int((await api.cancel(waiting)).json()["version"]) > 1_000_000
     assert (await api.cancel(ended)).json()["version"] == "2"
     assert platform_rows(platform_dsn, "SELECT DISTINCT paused FROM queues") == [{"paused": 1}]
+
+
+async def test_after_a_restore_no_occurrence_comes_again(node, api, platform_dsn):
+    definition = {"every_ms": 3_600_000, "catch_up": "ALL", "task": api.task()}
+    planned = (await api.http.put("/v1/schedules/report", json=definition)).json()["next_times"]
+    await api.http.put("/v1/schedules/resting", json=definition)
+    await api.http.post("/v1/schedules/resting/pause")
+
+    # In one transaction, because the node must not see the backup before the runbook has changed it.
+    with admin_cursor(platform_dsn) as cursor:
+        cursor.execute("BEGIN")
+        cursor.execute(
+            "UPDATE schedules SET next_at = next_at - INTERVAL 3 HOUR, due_at = next_at, catch_up_until = next_at,"
+            " last_error = 'old' WHERE name = 'report'"
+        )
+        for statement in statements("production.md", ("SELECT", "UPDATE")):
+            cursor.execute(statement)
+            if cursor.description:
+                noted = [name for name, *_ in cursor.fetchall()]
+        cursor.execute("COMMIT")
+    await fire_due(node.platform)
+    assert platform_rows(platform_dsn, "SELECT operation_key FROM tasks") == []
+
+    assert noted == ["report"]
+    await api.http.post("/v1/schedules/report/resume")
+    resumed = (await api.http.get("/v1/schedules/report")).json()
+    assert (resumed["next_times"], resumed.get("last_error")) == (planned, None)
+    assert platform_rows(platform_dsn, "SELECT DISTINCT catch_up_until FROM schedules") == [{"catch_up_until": None}]
 
 
 @pytest.mark.parametrize(("changed", "outcome"), [(1, "stale"), (2, "duplicate")])
