@@ -43,11 +43,14 @@ def measure(run: Run) -> None:
             run.rounds = rounds
         _submit(producer, due)  # opens connections
         _fire(orbit, due)  # gives each schedule a last task
-        run.compare(
-            f"{due:,} due together",
-            Side("schedules", lambda: _fire(orbit, due)),
-            Side("submit_many", lambda: _submit(producer, due)),
+        sides = Side("schedules", lambda: _fire(orbit, due)), Side("submit_many", lambda: _submit(producer, due))
+        run.compare(f"{due:,} due together", *sides)
+        # A node caches the next time of an expression. The date stays, so that none comes due by itself.
+        orbit.sql(
+            "UPDATE schedules SET cron = CONCAT(name MOD 60, ' ', name DIV 60 MOD 24, ' 29 2 *'),"
+            " zone = ELT(1 + name MOD 4, 'Europe/Berlin', 'America/New_York', 'Australia/Lord_Howe', 'Asia/Tokyo')"
         )
+        run.compare(f"{due:,} due together, different expressions", *sides)
 
 
 def _declare(orbit: Orbit, count: int) -> None:

@@ -30,10 +30,16 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.sandbox import MySQLServer
+    from receiver.handler import Transaction
     from tests.support.receiver.bench import Bench
 
 WAIT_S = 90.0
 SECOND = timedelta(seconds=1)
+
+
+async def on_result(transaction: Transaction, event: Event) -> None:
+    """The receiver's handler. Its table has no unique key, so a second application would show."""
+    await transaction.execute("INSERT INTO ticks (task_key) VALUES (:key)", {"key": event.key})
 
 
 @pytest.mark.long
@@ -76,6 +82,8 @@ async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, mysql:
         )
         stack.push_async_callback(worker.wait)
         stack.callback(worker.kill)
+        receiver.sql("CREATE TABLE ticks (task_key VARCHAR(128) NOT NULL)")
+        variables |= {"RECEIVER_HANDLER": f"{__name__}:on_result"}
         consumer = await stack.enter_async_context(ReceiverProcess("consume", variables=variables))
         await consumer.logged(outcome("applied"))
         await disturb(nodes[0], nodes[1])
@@ -93,3 +101,4 @@ async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, mysql:
     assert sorted(row["operation_key"] for row in platform_rows(dsn, "SELECT operation_key FROM tasks")) == expected
     stored = platform_rows(receiver.dsns.run, "SELECT event FROM receiver_inbox WHERE queue_id = %s", api.queue_id)
     assert sorted(Event.parse(row["event"].encode()).key or "" for row in stored) == expected
+    assert sorted(row["task_key"] for row in receiver.sql("SELECT task_key FROM ticks")) == expected
