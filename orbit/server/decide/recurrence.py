@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
@@ -21,7 +22,14 @@ _NICKNAMES: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-_FIELDS: Final = 5
+_FIELDS: Final = {
+    "minute": (60, "0 to 59"),
+    "hour": (24, "0 to 23"),
+    "day-of-month": (31, "1 to 31, in a month that has this day"),
+    "month": (12, "1 to 12 or JAN to DEC"),
+    "day-of-week": (7, "0 to 7 or SUN to SAT"),
+}
+"""By cronsim's names: the length of each field's cycle, and its values."""
 _YEARS: Final = 50
 """How far to search, as cronsim does."""
 _LARGEST_CHANGE: Final = timedelta(hours=3)
@@ -61,18 +69,29 @@ Rule = Interval | Cron
 @lru_cache(maxsize=4_096)  # schedules that are due together mostly ask the same
 def _after(expression: str, zone: str, moment: datetime) -> datetime:
     fields = _NICKNAMES.get(expression, expression).split()
-    if len(fields) != _FIELDS:
-        raise InvalidValue("cron", "must have five fields: minute, hour, day of month, month, day of week")
+    _check_form(fields)
     if zone not in _zones():
         raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin (case matters)")
     search = _next_match if "*" in {fields[0][0], fields[1][0]} else _next_fixed
     try:
         found = search(" ".join(fields), ZoneInfo(zone), moment.replace(tzinfo=UTC))
     except CronSimError as error:
-        raise InvalidValue("cron", f"has a wrong or impossible {str(error).removeprefix('Bad ')}") from None
+        name = str(error).removeprefix("Bad ")
+        allowed = f"; use *, {_FIELDS[name][1]}, lists and ascending ranges" if name in _FIELDS else ""
+        raise InvalidValue("cron", f"has a wrong or impossible {name}{allowed}") from None
     if found is None:
         raise InvalidValue("cron", "names a time that never comes")
     return found.replace(tzinfo=None)
+
+
+def _check_form(fields: list[str]) -> None:
+    if len(fields) != len(_FIELDS):
+        advice = "a zone and an interval have their own options"
+        raise InvalidValue("cron", f"must have five fields: minute, hour, day of month, month, day of week; {advice}")
+    for field, (name, (cycle, _)) in zip(fields, _FIELDS.items(), strict=True):
+        # A step starts again with each cycle: */90 would run every 60 minutes.
+        if any(int(step) > cycle for step in re.findall(r"/0*([0-9]{1,9})", field)):
+            raise InvalidValue("cron", f"has a step of more than {cycle} for the {name}; use an interval instead")
 
 
 @cache

@@ -7,6 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from orbit.protocol.errors import InvalidValue
 from orbit.server.decide.recurrence import Cron, Interval
 
 BERLIN, NEW_YORK, LORD_HOWE = "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"
@@ -74,3 +75,14 @@ def test_an_interval_does_not_drift() -> None:
     anchor = datetime.fromisoformat("2026-01-01")
     rule = Interval(timedelta(milliseconds=1_500), anchor)
     assert rule.after(anchor + timedelta(days=900, seconds=0.7)) == anchor + timedelta(days=900, seconds=1.5)
+
+
+@pytest.mark.parametrize(
+    ("expression", "named"),
+    [("*/90 * * * *", "minute"), ("0 1,2-23/48 * * *", "hour"), ("0 9 * * Monday", "SUN"), ("@every 5m", "interval")],
+)
+def test_an_expression_that_cannot_mean_what_it_says_is_refused_with_advice(expression, named):
+    moment = datetime.fromisoformat("2026-01-01")
+    with pytest.raises(InvalidValue, match=named):
+        Cron(expression, "UTC").after(moment)
+    assert Cron("*/60 */24 * * *", "UTC").after(moment) == moment + timedelta(days=1)
