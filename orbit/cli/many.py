@@ -99,7 +99,7 @@ async def submit_lines(
             check.add(_wanted(one, defaults) for one in lines)
         check.end()
         os.lseek(descriptor, start, os.SEEK_SET)
-    refused, warned = 0, False
+    refused, warned, lasting = 0, False, False
     wanted: list[_Wanted] = []
     async for lines in entries(descriptor):
         wanted = [_wanted(one, defaults) for one in lines]
@@ -116,13 +116,15 @@ async def submit_lines(
             result = next(results) if isinstance(one.task, SubmitTask) else one.task
             out.members(_shown(one, result))
             refused += not isinstance(result, TaskSubmitted)
+            lasting |= not (isinstance(result, TaskSubmitted) or result.temporary)
             lost |= isinstance(result, TransportError)
         if lost:
             raise Failed(f"no answer from the platform; stopped after line {lines[-1][0]}. {_AGAIN}")
     if not wanted:
         say("warning: --from has no tasks")
     if refused:
-        raise Failed(f"{refused} of the tasks were not accepted. {_AGAIN}")
+        first = " Correct what their lines say." if lasting else ""
+        raise Failed(f"{refused} of the tasks were not accepted.{first} {_AGAIN}")
 
 
 class _Check:

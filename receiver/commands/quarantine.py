@@ -143,7 +143,7 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> No
     done, failed = run(work(read_settings(load_consume)))
     if done:
         say(
-            "next, so that Orbit gets the acknowledgement of EXPIRED deliveries, run:"
+            "if a delivery is EXPIRED, Orbit only gets its acknowledgement after:"
             " receiver quarantine grant DELIVERY_ID --attempts 5"
         )
     if failed:
