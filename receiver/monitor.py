@@ -217,7 +217,7 @@ class Monitor:
             "result",
         )
         yield metrics.counter(
-            "receiver_released_total", "Deliveries given back before they were started.", counts.released
+            "receiver_released_total", "Deliveries given back without losing an attempt.", counts.released
         )
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)

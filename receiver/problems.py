@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 DOUBT_S: Final = 60.0
 BEHIND_S: Final = 300.0
-"""The limits of the alerts ReceiverCommitsUnconfirmed and ReceiverBehind."""
+"""A page judges one moment, so its limits differ from those of the alerts, which watch for minutes."""
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
 _SENT_AGAIN: Final = "Such an event is not stored, and Orbit sends it again until its attempts are used up."

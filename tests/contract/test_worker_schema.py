@@ -162,7 +162,7 @@ def _attempt_of(body: Any) -> Attempt:
 
 
 def breaks_a_relation(frame: dict[str, Any]) -> bool:
-    """Whether a frame that the schema accepts breaks a rule about two of its members (seed: checked by the SDK)."""
+    """Whether a frame that the schema accepts breaks a rule about two of its members, which the SDK checks."""
     body = frame.get("body", {})
     if {"task", "attempt", "lease"} <= body.keys():
         task, proof, lease = body["task"], body["attempt"], body["lease"]
