@@ -172,6 +172,7 @@ def test_what_the_schema_accepts_the_code_accepts(definition: str) -> None:
             assert CORPUS.accepts("#", example)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("definition", DEFINITIONS)
 def test_schema_and_code_give_one_verdict_on_every_variant(definition: str) -> None:
     assert not VERDICTS.disagreements(definition)[:5]

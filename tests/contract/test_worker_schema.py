@@ -217,6 +217,7 @@ def test_what_the_schema_accepts_the_code_accepts(direction: str) -> None:
             assert code_accepts(direction, json.dumps(example).encode()), example
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("direction", DIRECTIONS)
 def test_schema_and_code_give_one_verdict_on_every_variant(direction: str) -> None:
     assert not VERDICTS.disagreements(direction)[:5]

@@ -64,6 +64,7 @@ async def proxied(dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Workshop]]:
             await pool.close()
 
 
+@pytest.mark.long
 @EVERY
 @pytest.mark.parametrize("operation", ["start", "renew", "finish"])
 async def test_a_command_whose_commit_is_not_confirmed_is_settled_by_its_message(

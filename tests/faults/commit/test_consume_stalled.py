@@ -53,6 +53,7 @@ def stalling(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Stallin
         yield Stalling(disk.server, lambda: disk.full(BINARY_LOG))
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("stalling", "stored_before"),

@@ -43,6 +43,7 @@ async def brief(platform_dsn: DSN) -> AsyncIterator[Node]:
         yield running
 
 
+@pytest.mark.long
 @pytest.mark.timeout(240)
 async def test_an_outage_of_many_leases_spends_no_attempt(
     tmp_path: Path, own_mysql: MySQLServer, brief: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN

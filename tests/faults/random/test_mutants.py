@@ -201,6 +201,7 @@ async def start(
     return opened
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", MISTAKES)
 async def test_a_common_mistake_is_found_by_its_invariant(
     start: Callable[[str], Any], receiver: Bench, name: str

@@ -23,6 +23,8 @@ from tests.support.checkout import ROOT
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
+pytestmark = pytest.mark.long
+
 DRIVERS = {"aiomysql", "pymysql", "sqlalchemy"}
 
 # Runs a function of the wheel where only the libraries named in the first argument are installed.

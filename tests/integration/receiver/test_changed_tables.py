@@ -50,6 +50,7 @@ def variables(
     )
 
 
+@pytest.mark.long
 async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_column_that_was_added(
     receiver: Bench, variables: dict[str, str], subscription_id: str, api: Api, platform_dsn: DSN
 ) -> None:
@@ -74,6 +75,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
     assert warning["found"] == "added column receiver_inbox.dba_note; added index receiver_inbox.by_date"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("table", "column", "reason"),
     [

@@ -143,12 +143,14 @@ async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
         assert min(bad, 20) <= len(await shop.run("quarantine list")) <= bad
 
 
+@pytest.mark.long
 async def test_a_slow_handler_loses_no_attempt(shop):
     tasks = await shop.results(1, "very slow") + await shop.results(100, "slow")
     async with shop.consuming() as process:
         await shop.stored_at_first_attempt(process, tasks)
 
 
+@pytest.mark.long
 async def test_events_that_get_no_turn_within_their_lease_or_before_a_stop_are_given_back(shop):
     tasks = await shop.results(20, "slow on a hot row")
     async with running_node(shop.platform, limits=Limits(delivery_lease_s=8.0)) as node:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from orbit.sandbox.mysql.mysqld import MysqldProgram
 
+pytestmark = pytest.mark.long
+
 
 def control(server: MySQLServer) -> Control:
     assert server.control is not None

@@ -114,6 +114,7 @@ def test_every_revision_is_one_statement() -> None:
         assert ";" not in source, script.path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stopped_before_noting", revisions())
 def test_a_run_that_stopped_between_statement_and_note_is_repeated(
     mysql: MySQLServer, empty_dsn: DSN, stopped_before_noting: str

@@ -525,6 +525,7 @@ HOSTILE: dict[str, bytes] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", HOSTILE)
 def test_memory_stays_proportional_to_the_document(name: str) -> None:
     data = HOSTILE[name]

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -316,6 +317,7 @@ def assert_follows(before: dict[str, Any] | None, after: dict[str, Any]) -> None
         assert after["state"] != "WAITING"
 
 
+@pytest.mark.long
 def test_what_must_hold_holds_whatever_happens(dsn: DSN) -> None:
     met.clear()
 

@@ -203,6 +203,7 @@ def test_the_page_about_the_interface_lists_every_operation() -> None:
     ]
 
 
+@pytest.mark.long
 async def test_the_server_keeps_what_its_document_says(api: Api) -> None:
     """Requests made up from the document; resources that exist and do not, bodies that fit it and do not."""
     seen = await fuzzed(api)
