@@ -126,7 +126,7 @@ class Receiver:
         broken = spared = False
         if isinstance(error, HandlerFailed):
             breaker.failed(event.event_id, error.cause)
-            broken, spared = breaker.failure is not None, breaker.spares(delivery.attempt)
+            broken, spared = breaker.failure is not None, breaker.spare(event, delivery.attempt)
         # A broken handler fails a whole window, which would leave no room in the quarantine. These events come again.
         if spared or not broken or delivery.attempt >= delivery.attempt_budget:
             self._keep(delivery.delivery_id, event, error.outcome, error)
