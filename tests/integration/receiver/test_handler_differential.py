@@ -25,7 +25,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::pymysql.err.Warning", "ignore:T
 
 
 @pytest.fixture(scope="module")
-def mysql():
+def receiver_server():
     """A server that no other test uses, because its global variables are changed."""
     with mysql_server(own=True) as server:
         yield server
