@@ -10,10 +10,11 @@ import httpx
 import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
-from orbit.sandbox.stack import ACCESS
 from tests.compat.databases import broken_columns, columns, query, rows
 from tests.compat.releases import PROGRAMS, TODAY
 
+# All that the oldest release knows.
+ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
 # Released migrations cannot change. For this reason, the nodes of these releases must stop before `migrate`.
 BROKEN_BY_RELEASED_MIGRATIONS = {"a225e8d": {("worker_receipts", "instance_id")}}
 # The arguments of each run of an example.
