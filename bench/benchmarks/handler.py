@@ -12,7 +12,7 @@ from bench.inbox import running_inbox
 if TYPE_CHECKING:
     from bench.harness.rounds import Run
 
-CALLERS: Final = 64
+CALLERS: Final = 256
 CONNECTIONS: Final = 4
 """Both are those of `receiver consume`."""
 

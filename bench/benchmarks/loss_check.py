@@ -29,8 +29,13 @@ REPEATS: Final = 10
 def measure(run: Run) -> None:
     """Drain a backlog, then check it."""
     events = run.scaled(10_000, least=60)
-    with running_orbit(run) as orbit, orbit.agent("producer") as producer:
-        run.compare("backlog", Side("Orbit", lambda: _round(orbit, producer, events)), limits(percent=3))
+
+    def one_round() -> Sample:
+        # A new platform, or the check would also read the events of earlier rounds.
+        with running_orbit(run) as orbit, orbit.agent("producer") as producer:
+            return _round(orbit, producer, events)
+
+    run.compare("backlog", Side("Orbit", one_round), limits(percent=3))
 
 
 def _round(orbit: Orbit, producer: Agent, count: int) -> Sample:
