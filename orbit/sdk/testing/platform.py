@@ -183,6 +183,8 @@ class FakeConnection(PeerConnection):
         self.instance: FakeInstance | None = None
         self.revision = 0
         self.capacity = 0
+        self._known: set[str] = set()
+        """The attempts that were assigned or named in this session."""
         self._told: set[str] = set()
 
     def dispatch(self) -> None:
@@ -191,11 +193,26 @@ class FakeConnection(PeerConnection):
             return
         if self.revision != self._instance.revision or self._instance.drained:
             return
+        self._assign_again()
         for task in self.platform.tasks.values():
             self._tell(task)
             room = self.capacity - self.platform.held_by(self.hello.instance_id)
             if task.state is TaskState.WAITING and room > 0 and task.capability in self.hello.capabilities:
-                self.send(self.session.push("task.assign", self._claim(task), new_id()))
+                self._assign(task, self._claim(task))
+
+    def _assign_again(self) -> None:
+        """Repeat the assignments that were lost with an earlier connection, as far as the capacity allows."""
+        assert self.hello is not None
+        lost = [
+            (task, held)
+            for task in self.platform.tasks.values()
+            for held in task.attempts[-1:]
+            if (held.instance_id, held.state) == (self.hello.instance_id, AttemptState.LEASED)
+            and held.attempt.attempt_id not in self._known
+        ]
+        room = self.capacity - self.platform.held_by(self.hello.instance_id) + len(lost)
+        for task, held in lost[: max(0, room)]:
+            self._assign(task, held)
 
     def carry_out(self, kind: str, message_id: str, body: Any) -> bytes:
         if kind == "worker.hello":
@@ -220,6 +237,7 @@ class FakeConnection(PeerConnection):
         held = None if task is None else task.held(attempt)
         if task is None or held is None:
             return self.session.refuse(message_id, ErrorCode.INVALID_PROOF, "the epoch or secret is wrong")
+        self._known.add(attempt.attempt_id)
         if kind == "worker.resume":
             return self.session.reply(message_id, self._lease(task, held))
         if message_id not in held.receipts:
@@ -265,7 +283,7 @@ class FakeConnection(PeerConnection):
         assert self.instance is not None, "the session refuses everything before the hello"
         return self.instance
 
-    def _claim(self, task: FakeTask) -> Assignment:
+    def _claim(self, task: FakeTask) -> FakeAttempt:
         assert self.hello is not None
         attempt = Attempt(
             task_id=task.task_id, attempt_id=new_id(), epoch=len(task.attempts) + 1, lease_secret=Secret.new()
@@ -274,6 +292,10 @@ class FakeConnection(PeerConnection):
         held = FakeAttempt(attempt, self.hello.instance_id, until)
         task.attempts.append(held)
         task.move(TaskState.LEASED)
+        return held
+
+    def _assign(self, task: FakeTask, held: FakeAttempt) -> None:
+        self._known.add(held.attempt.attempt_id)
         assigned = AssignedTask(
             task_id=task.task_id,
             queue_id=self.platform.queue_id,
@@ -287,7 +309,8 @@ class FakeConnection(PeerConnection):
             deadline_at=self.platform.now + DAY,
             effect_uncertain=task.effect_uncertain,
         )
-        return Assignment(task=assigned, attempt=attempt, lease=self._lease(task, held))
+        assignment = Assignment(task=assigned, attempt=held.attempt, lease=self._lease(task, held))
+        self.send(self.session.push("task.assign", assignment, new_id()))
 
     def _tell(self, task: FakeTask) -> None:
         held = task.newest

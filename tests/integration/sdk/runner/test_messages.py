@@ -218,6 +218,19 @@ async def test_a_start_that_was_never_recorded_is_dropped_after_its_lease() -> N
     assert calls.made.total() == 0
 
 
+async def test_an_assignment_that_is_lost_with_its_connection_comes_again_and_costs_no_attempt() -> None:
+    calls = Calls()
+    async with at_work(calls.runner) as platform:
+        await platform.until(lambda: platform.saw("worker.capacity") != [])
+        task_id = platform.submit("h")
+        assert platform.tasks[task_id].state is TaskState.LEASED
+        platform.cut()
+        assert await ended(platform) == [TaskState.SUCCEEDED]
+        assert "task.start" not in order(platform, 1)
+        assert outcomes(platform, task_id) == ["SUCCEEDED"]
+    assert list(calls.made.values()) == [1]
+
+
 async def test_running_attempts_are_resumed_before_the_capacity_and_not_called_again() -> None:
     calls = Calls()
     calls.gate = asyncio.Event()
