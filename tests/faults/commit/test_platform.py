@@ -42,8 +42,7 @@ async def proxied(dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Node, Api]]:
         running_node(dsn.with_host("127.0.0.1", proxy.port), limits=Limits(transaction_s=2.5), times=IMPATIENT) as node,
         Api(node.base_url, credentials) as api,
     ):
-        node.app.state.sweeping.cancel()
-        await asyncio.wait({node.app.state.sweeping}, timeout=WAIT_S)
+        await node.stop_sweeping()
         yield proxy, node, api
 
 

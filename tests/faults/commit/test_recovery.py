@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -42,8 +41,7 @@ async def scene(dsn: DSN, node: Node, credentials: dict[str, Any]) -> AsyncItera
         Api(node.base_url, credentials) as api,
         Floor.open(node.base_url, api) as floor,
     ):
-        weak.app.state.sweeping.cancel()
-        await asyncio.wait({weak.app.state.sweeping}, timeout=WAIT_S)
+        await weak.stop_sweeping()
         yield proxy, person, floor
 
 

@@ -25,9 +25,10 @@ from orbit.server.run.serve import listener, server
 from orbit.server.wake import Wake
 from tests.support.checkout import ROOT
 from tests.support.logs import background
+from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Hashable, Sequence
     from typing import Self
 
     from starlette.applications import Starlette
@@ -47,6 +48,20 @@ class Node:
     base_url: str
     platform: Platform
     app: Starlette
+
+    async def stop_sweeping(self) -> None:
+        """End the sweeper, and with it the lookout, which tells sessions what other nodes have done."""
+        sweeping = self.app.state.sweeping
+        sweeping.cancel()
+        async with asyncio.timeout(STOP_S):
+            await asyncio.wait({sweeping})
+
+    async def until_waiting(self, kind: Hashable) -> None:
+        """Wait until a session has found nothing, and offers itself to the transactions that create this kind of work.
+
+        For a consumer, that is the id of its queue.
+        """
+        await until(lambda: self.platform.handoff.first(kind) is not None)
 
 
 @asynccontextmanager
@@ -81,9 +96,7 @@ async def unswept_node(
     """
     through = dsn.with_host("127.0.0.1", proxy.port)
     async with running_node(through, limits=Limits(node_rest_s=rest_s), times=times) as node:
-        sweeping = node.app.state.sweeping
-        sweeping.cancel()
-        await asyncio.wait({sweeping})
+        await node.stop_sweeping()
         yield node
 
 

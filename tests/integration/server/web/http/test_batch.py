@@ -168,8 +168,7 @@ async def test_tasks_of_one_request_commit_together_and_are_in_its_order(
     credentials = await fresh_credentials(platform_dsn)
     async with running_node(platform_dsn) as node, Api(node.base_url, credentials) as api:
         # The sweeper would also commit, if something of another test has expired.
-        node.app.state.sweeping.cancel()
-        await asyncio.wait({node.app.state.sweeping})
+        await node.stop_sweeping()
         before = node.platform.pool.tally.committed
 
         verdicts = await api.submit_many(*((new_id(), api.task()) for _ in range(count)))

@@ -326,8 +326,7 @@ async def test_health_needs_no_token_and_says_whether_the_node_works(platform_ds
 
 async def test_a_node_whose_sweeper_died_is_not_ready(platform_dsn: DSN) -> None:
     async with running_node(platform_dsn) as node, httpx.AsyncClient(base_url=node.base_url, trust_env=False) as nobody:
-        node.app.state.sweeping.cancel()
-        await asyncio.wait({node.app.state.sweeping}, timeout=10)
+        await node.stop_sweeping()
 
         answer = await nobody.get("/readyz")
 

@@ -107,9 +107,10 @@ async def test_a_waiting_consumer_gets_the_end_of_a_task_without_a_second_transa
     scene.subscription_id = made.json()["subscription_id"]
     tasks = await scene.submit(4)
     async with scene.consumer() as consumer:
-        await scene.look(consumer, 2)
+        await consumer.capacity(2)
         held = []
         for task in tasks[:2]:
+            await scene.node.until_waiting(scene.api.queue_id)
             await scene.api.cancel(task)
             held.append(await consumer.delivery())
             # The lease began when the event was created.

@@ -34,11 +34,6 @@ SLOW_S = 0.5
 """How long a slow consumer needs to read one frame."""
 
 
-async def until_waiting(node: Node, queue_id: str) -> None:
-    """Wait until a consumer's session has found nothing, and offers itself to transactions that create events."""
-    await until(lambda: node.platform.handoff.first(queue_id) is not None)
-
-
 async def until_given_back(api: Api, subscription_id: str) -> None:
     """Wait until the only delivery of a subscription is available again, without a lost attempt."""
     async with asyncio.timeout(DEADLINE_S):
@@ -99,7 +94,7 @@ async def test_a_new_task_is_not_assigned_to_a_worker_that_has_gone(
             AsyncExitStack() as lock,
             WorkerClient.open(node.base_url, token, registration(api.queue_id), capacity=1) as lost,
         ):
-            await until(lambda: node.platform.handoff.first(kind_of(api.queue_id, TEXT)) is not None)
+            await node.until_waiting(kind_of(api.queue_id, TEXT))
             await lock.enter_async_context(locked(platform_dsn, "queues", "queue_id", api.queue_id))
             submitting = group.create_task(submitted(api))
             await waiting_for_lock(mysql, platform_dsn, "queues")
@@ -128,7 +123,7 @@ async def test_a_node_that_stops_releases_what_its_last_commits_have_leased(
         await worker.capacity(0)
         consumer = await clients.enter_async_context(EventsClient.open(node.base_url, token, subscription_id))
         await consumer.capacity(1)
-        await until_waiting(node, api.queue_id)
+        await node.until_waiting(api.queue_id)
         held = proxy.arm(HoldCommit(commit))
         finishing = asyncio.create_task(worker.finish(report(attempt)))
         await held.wait(DEADLINE_S)
@@ -150,7 +145,7 @@ async def test_a_connection_that_its_consumer_has_given_up_gets_no_more_events(
         subscription_id = await subscribed(api, "task.cancelled")
         async with EventsClient.open(node.base_url, token, subscription_id) as dead:
             await dead.capacity(16)
-            await until_waiting(node, api.queue_id)
+            await node.until_waiting(api.queue_id)
             other = EventsClient(await later.enter_async_context(socket(node.base_url, token)))
             await later.enter_async_context(other.reading())
             other_id = await subscribed(api, "task.submitted")
@@ -210,7 +205,7 @@ async def test_what_is_leased_as_it_is_created_is_released_after_a_late_commit(
     async with behind_a_proxy(platform_dsn) as (proxy, node), Api(node.base_url, credentials) as slow:
         async with EventsClient.open(node.base_url, credentials["token"], subscription_id) as lost:
             await lost.capacity(1)
-            await until_waiting(node, api.queue_id)
+            await node.until_waiting(api.queue_id)
             held = proxy.arm(HoldCommit(commit))
             cancelling = asyncio.create_task(slow.cancel(task_id))
             await held.wait(DEADLINE_S)
@@ -248,7 +243,7 @@ async def test_a_consumer_gets_events_while_another_transaction_waits_for_a_lock
         stuck, free = await submitted(api), await submitted(api)
         async with EventsClient.open(node.base_url, credentials["token"], subscription_id) as consumer:
             await consumer.capacity(8)
-            await until_waiting(node, api.queue_id)
+            await node.until_waiting(api.queue_id)
             async with locked(platform_dsn, "tasks", "task_id", stuck):
                 cancelling = asyncio.create_task(api.cancel(stuck))
                 await waiting_for_lock(mysql, platform_dsn, "tasks")
@@ -267,7 +262,7 @@ async def test_a_worker_is_not_taken_by_a_submission_that_waits_for_a_lock(
         Api(node.base_url, credentials) as api,
         WorkerClient.open(node.base_url, credentials["token"], registration(api.queue_id), capacity=1) as worker,
     ):
-        await until(lambda: node.platform.handoff.first(kind_of(api.queue_id, TEXT)) is not None)
+        await node.until_waiting(kind_of(api.queue_id, TEXT))
         async with locked(platform_dsn, "queues", "queue_id", api.queue_id):
             submitting = asyncio.create_task(submitted(api))
             await waiting_for_lock(mysql, platform_dsn, "queues")

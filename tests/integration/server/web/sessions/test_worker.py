@@ -469,6 +469,7 @@ async def test_a_fenced_session_learns_it_from_its_next_request(api: Api, platfo
         running_node(platform_dsn) as other,
         opened(slow, token, hello, capacity=1) as older,
     ):
+        await slow.stop_sweeping()
         held = (await older.assignment()).attempt
         older.answers.clear()
         async with opened(other, token, hello) as newer:
