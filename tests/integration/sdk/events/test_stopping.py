@@ -146,7 +146,7 @@ async def test_stop_acknowledges_what_finishes_and_gives_back_what_has_not_start
         counts = consumer.counts
         assert (counts.acknowledged, counts.released, counts.failed, counts.pending) == (4, 16, 0, 0)
         assert whole(counts)
-        assert not orbit.connection.open
+        await orbit.until(lambda: not orbit.connection.open)
         assert orbit.connection.socket.close_code == 1000
         assert leftovers() == []
 
