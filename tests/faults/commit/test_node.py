@@ -11,8 +11,8 @@ import pytest
 
 from orbit.protocol.events.frames import Hello
 from orbit.protocol.json.values import new_id
-from orbit.server.handoff import Waiter
 from tests.support.platform.nodes import Api, Node, unswept_node
+from tests.support.processes.waiting import until
 from tests.support.wire.events_client import EventsClient, Refusal, socket
 from toxiproxy import CutBeforeCommit, DelayCommitOk, DropCommitOk, End, Fault, MySQLProxy
 
@@ -42,14 +42,6 @@ class Behind:
     def consumer(self) -> Any:
         """A greeted consumer of the node behind the proxy."""
         return EventsClient.open(self.node.base_url, self.token, self.subscription_id)
-
-    async def waiting(self) -> Waiter[Any, Any]:
-        """The session that waits for an event, as soon as it has found none. Its search is committed then."""
-        async with asyncio.timeout(WAIT_S):
-            while True:
-                if session := self.node.platform.handoff.first(self.beside.queue_id):
-                    return session
-                await asyncio.sleep(0.01)
 
     async def deliveries(self) -> list[dict[str, Any]]:
         """What the other node shows."""
@@ -158,7 +150,7 @@ async def test_an_event_that_is_leased_as_it_is_created_is_pushed_once_after_a_l
         Api(behind.node.base_url, mine) as api,
     ):
         await consumer.capacity(1)
-        session = await behind.waiting()
+        session = await behind.node.until_waiting(behind.beside.queue_id)
         armed = behind.proxy.arm(fault)
         with patch.object(session, "take", wraps=session.take) as take:
             lost = await api.cancel(task_id)
@@ -192,13 +184,15 @@ async def test_what_is_leased_for_a_connection_as_it_ends_goes_to_another_consum
         async with behind.consumer() as lost:
             if event_type == "task.cancelled":
                 await lost.capacity(1)
-                await behind.waiting()
+                await behind.node.until_waiting(behind.beside.queue_id)
             armed = behind.proxy.arm(DelayCommitOk(committed))
             group.create_task(lost.capacity(1) if event_type == "task.submitted" else api.cancel(task_id))
             await armed.wait(WAIT_S)
             assert await behind.states() == [("LEASED", 1)]
             lost.connection.transport.abort()
             await lost.closed()
+        # A node that has not noticed the end yet would send the delivery, which then waits for the end of its lease.
+        await until(lambda: not behind.node.platform.tally.sessions.total())
         async with behind.consumer() as other:
             await other.capacity(1)
             committed.set()

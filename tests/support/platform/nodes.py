@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
     from orbit.mysql.dsn import DSN
+    from orbit.server.handoff import Waiter
     from toxiproxy import MySQLProxy
 
 START_S = 60.0
@@ -56,12 +57,15 @@ class Node:
         async with asyncio.timeout(STOP_S):
             await asyncio.wait({sweeping})
 
-    async def until_waiting(self, kind: Hashable) -> None:
+    async def until_waiting(self, kind: Hashable) -> Waiter[Any, Any]:
         """Wait until a session has found nothing, and offers itself to the transactions that create this kind of work.
 
         For a consumer, that is the id of its queue.
         """
         await until(lambda: self.platform.handoff.first(kind) is not None)
+        waiter = self.platform.handoff.first(kind)
+        assert waiter is not None
+        return waiter
 
 
 @asynccontextmanager

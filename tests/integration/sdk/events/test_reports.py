@@ -22,6 +22,7 @@ async def test_an_ack_whose_answer_is_lost_is_reported_again_with_the_same_proof
             orbit.misbehave("event.ack", Cut())
             delivery = orbit.emit()
             await counted(consumer, lambda counts: counts.acknowledged == 1)
+            await orbit.until(lambda: sum(frame.connection == 2 for frame in orbit.seen) >= 3)
         first, second = orbit.saw("event.ack")
         assert first == second
         assert [call.delivery_id for call in script.calls] == [delivery.delivery_id]

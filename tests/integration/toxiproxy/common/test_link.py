@@ -224,7 +224,7 @@ async def test_a_cancelled_body_is_not_hidden_and_nothing_is_left(table: Table) 
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1):
             await body()
-    assert asyncio.all_tasks() == tasks
+    assert asyncio.all_tasks() <= tasks
 
 
 async def test_a_context_may_be_left_while_a_fault_is_at_work(table: Table) -> None:

@@ -159,6 +159,7 @@ async def test_after_a_nodes_machine_was_suspended_its_silent_consumers_are_give
         EventsClient.open(node.base_url, credentials["token"], subscription) as silent,
     ):
         await silent.capacity(8)
+        await node.until_waiting(api.queue_id)
 
         suspend(monkeypatch, 60)
 
