@@ -5,9 +5,9 @@ address, or in a network that only the monitoring can reach. `orbit.page` has pa
 own.
 
 It answers GET and HEAD, one request for each connection. The number of connections at a time and in each second, the
-size of a request, and the time from the first byte to the last are limited. So a slow, broken or hostile client cannot
-disturb the process. Nor can silent connections keep out probes: a new connection replaces the one that has waited
-longest without a request. There is no encryption.
+size of a request, and the times for the request and for the answer are limited. So a slow, broken or hostile client
+cannot disturb the process. Nor can silent connections keep out probes: a new connection replaces the one that has
+waited longest without a request. There is no encryption.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ CONNECTIONS: Final = 32
 HEAD_BYTES: Final = 32 * 1024
 """A browser sends the cookies of all programs at `localhost`, whatever their port."""
 
+IDLE_S: Final = 75.0
+"""Until the request is complete. A browser opens spare connections, and can use them up to a minute later."""
 EXCHANGE_S: Final = 5.0
+"""From then on."""
 PAUSE_S: Final = 0.01
 """After each connection. So many clients that ask again and again take only a small part of the event loop's time."""
 AGAIN_S: Final = 0.1
@@ -214,15 +217,14 @@ async def _accept(listener: socket.socket, places: _Places, begin: Callable[[soc
 
 
 async def _serve(connection: socket.socket, answer: Answer, places: _Places) -> None:
-    """Answer one request, within the time limit."""
+    """Answer one request, within the time limits."""
     try:
         reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
     except OSError:
         connection.close()
         return
     try:
-        async with asyncio.timeout(EXCHANGE_S):
-            await _exchange(reader, writer, answer, places)
+        await _exchange(reader, writer, answer, places)
     except (OSError, EOFError, TimeoutError):
         pass  # the client's problem
     finally:
@@ -237,12 +239,24 @@ async def _exchange(
     assert task is not None
     http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES)
     try:
-        head = await _read_head(reader, http)
+        async with asyncio.timeout(IDLE_S):
+            head: h11.Request | HTTPStatus = await _read_head(reader, http)
     except h11.RemoteProtocolError as error:
-        page, with_body = plain(HTTPStatus(error.error_status_hint)), True
-    else:
-        places.busy(task)
-        page, with_body = await _page(head, answer), head.method != b"HEAD"
+        head = HTTPStatus(error.error_status_hint)
+    async with asyncio.timeout(EXCHANGE_S):
+        if isinstance(head, HTTPStatus):
+            page, with_body = plain(head), True
+        else:
+            places.busy(task)
+            page, with_body = await _page(head, answer), head.method != b"HEAD"
+        await _send(writer, http, page, with_body=with_body)
+        places.idle(task)
+        # The client closes first. Closing here while it still sends would reset the connection before it can read.
+        while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
+            await asyncio.sleep(PAUSE_S)
+
+
+async def _send(writer: asyncio.StreamWriter, http: h11.Connection, page: Page, *, with_body: bool) -> None:
     headers = [
         ("Content-Type", page.content_type),
         ("Content-Length", str(len(page.body))),
@@ -255,10 +269,6 @@ async def _exchange(
     if writer.can_write_eof():
         writer.write_eof()
     await writer.drain()
-    places.idle(task)
-    # The client closes first. Closing here while it still sends would reset the connection before it can read.
-    while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
-        await asyncio.sleep(PAUSE_S)
 
 
 async def _read_head(reader: asyncio.StreamReader, http: h11.Connection) -> h11.Request:

@@ -71,12 +71,22 @@ async def test_each_request_has_its_answer(request_line: str, status: int, body:
 async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are_served(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(monitor, "EXCHANGE_S", 3.0)
+    monkeypatch.setattr(monitor, "IDLE_S", 3.0)
     async with monitoring(ANY, PAGES) as address:
         reader, writer = await asyncio.open_connection(*address)  # says nothing
         assert b" 431 " in await ask(address, "GET /livez HTTP/1.1\r\nX: " + "x" * 40_000)
         assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
         assert await received(reader) == b""
+        writer.close()
+
+
+async def test_a_spare_connection_of_a_browser_gets_the_whole_time_for_its_answer(monkeypatch):
+    monkeypatch.setattr(monitor, "EXCHANGE_S", 1.0)
+    async with monitoring(ANY, {**PAGES, "/never": asyncio.Event().wait}) as address:
+        reader, writer = await asyncio.open_connection(*address)
+        assert await ask(address, "GET /never HTTP/1.0\r\n\r\n") == b""
+        writer.write(b"GET /livez HTTP/1.0\r\n\r\n")
+        assert b"200 OK" in await received(reader)
         writer.close()
 
 
@@ -98,7 +108,7 @@ async def test_a_client_that_does_not_read_is_dropped(monkeypatch: pytest.Monkey
 
 
 async def test_a_new_connection_replaces_the_one_that_has_been_silent_longest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "EXCHANGE_S", 600.0)
+    monkeypatch.setattr(monitor, "IDLE_S", 600.0)
     async with monitoring(ANY, PAGES) as address:
         silent = [await asyncio.open_connection(*address) for _ in range(monitor.CONNECTIONS + 3)]
         assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
@@ -129,7 +139,7 @@ async def test_a_connection_whose_request_is_being_answered_keeps_its_place(monk
 
 
 async def test_no_client_delays_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "EXCHANGE_S", 600.0)
+    monkeypatch.setattr(monitor, "IDLE_S", 600.0)
     async with monitoring(ANY, PAGES) as address:
         silent = [await asyncio.open_connection(*address) for _ in range(monitor.CONNECTIONS)]
         ending = asyncio.get_running_loop().time()

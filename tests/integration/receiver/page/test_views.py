@@ -296,7 +296,7 @@ async def test_the_browser_asks_for_the_token_once(scene: Scene, chromium: Brows
         await browser.open(url)
         assert "Everything works" in await browser.text()
         await browser.page.evaluate("update()")  # the script gets new pages, too
-        assert await browser.page.locator("#lost").is_hidden()
+        assert await browser.page.locator("#lost").is_hidden(), browser.complaints
         assert await browser.page.evaluate("getComputedStyle(document.querySelector('header')).display") == "flex"
 
 
