@@ -8,6 +8,7 @@ address. Making a page takes time from the event loop, so the pages together get
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -28,6 +29,12 @@ if TYPE_CHECKING:
 
 SHARE: Final = 0.1
 """At most this part of the event loop's time goes into making pages."""
+BURST_S: Final = 1.0
+"""Pages can take so much of it without a pause, and no single one counts for more.
+
+Any page can be slow for reasons of its own process, such as a garbage collection. Nine times as long a pause would
+leave the next requests without an answer.
+"""
 
 HEADERS: Final[Mapping[str, str]] = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
@@ -77,7 +84,7 @@ class Site:
             for name, kind in _STATIC.items()
         }
         self._turn = asyncio.Lock()
-        self._rest_until = 0.0
+        self._rest_until = -math.inf
 
     @asynccontextmanager
     async def served(self) -> AsyncIterator[Address]:
@@ -104,5 +111,9 @@ class Site:
             try:
                 return words.escape_bidi(template.render(content.values)).encode()
             finally:
-                ended = time.monotonic()
-                self._rest_until = ended + (ended - begun) * (1 / SHARE - 1)
+                self._rest_until = rest_until(self._rest_until, begun, time.monotonic())
+
+
+def rest_until(before: float, begun: float, ended: float) -> float:
+    """Return when the next page may begin, from the last such time and those of a page. This is a token bucket."""
+    return max(before, begun - BURST_S / SHARE) + min(ended - begun, BURST_S) / SHARE

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 
+import pytest
+
 from orbit.page.access import Access
-from orbit.page.site import Content, Site
+from orbit.page.site import Content, Site, rest_until
 from orbit.runtime.monitor import Address, Request
 from tests.support.checkout import ROOT
 
@@ -33,14 +36,29 @@ async def test_a_browser_may_load_nothing_from_other_hosts() -> None:
     assert (await site.answer(Request("/", {}, {"host": "evil.example"}))).status == 421
 
 
-async def test_pages_get_a_small_share_of_the_time() -> None:
+@pytest.mark.parametrize("took_s", [0.001, 0.05, 0.9])
+def test_a_flood_of_pages_gets_a_tenth_of_the_time(took_s):
+    now, until, spent = 0.0, -math.inf, 0.0
+    while (now := max(now, until)) < 1000:
+        until = rest_until(until, now, now + took_s)
+        now, spent = now + took_s, spent + took_s
+    assert spent == pytest.approx(100, abs=2)
+
+
+@pytest.mark.parametrize("took_s", [0.6, 3, 600])
+def test_one_slow_page_does_not_make_the_next_one_wait(took_s):
+    assert rest_until(-math.inf, 0, took_s) <= took_s
+
+
+async def test_pages_pause_when_their_burst_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit.page.site.BURST_S", 0.002)
     site = a_site()
     await site.answer(HERE)
-    begun, used = time.monotonic(), time.process_time()
-    for _ in range(20):
+    begun, used = time.monotonic(), time.thread_time()
+    for _ in range(200):
         await site.answer(HERE)
     # Without pauses, the processor would be busy all the time.
-    assert time.process_time() - used < 0.5 * (time.monotonic() - begun)
+    assert time.thread_time() - used < 0.5 * (time.monotonic() - begun)
 
 
 def test_no_file_of_a_page_names_another_host() -> None:
