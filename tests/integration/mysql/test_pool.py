@@ -117,10 +117,11 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
     bench: LaneBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     budgets: list[float] = []
-    run = Lane.run
+    run, second = Lane.run, inserting("a")
 
     async def noting(lane: Lane, work: Callable[[Transaction], Awaitable[object]], *, budget_s: float) -> object:
-        budgets.append(budget_s)
+        if work is second:  # the node of other tests has lanes too
+            budgets.append(budget_s)
         return await run(lane, work, budget_s=budget_s)
 
     monkeypatch.setattr(Lane, "run", noting)
@@ -128,7 +129,7 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
     async with closing(LanePool(bench.dsn, 1, name="test")) as pool:
         held = asyncio.create_task(pool.run(in_use(gate), budget_s=BUDGET_S))
         await gate.reached()
-        waiting = asyncio.create_task(pool.run(inserting("a"), budget_s=BUDGET_S))
+        waiting = asyncio.create_task(pool.run(second, budget_s=BUDGET_S))
         await asyncio.sleep(0)
         asked_at = clock()
         await until(lambda: clock() > asked_at)
@@ -136,7 +137,7 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
         gate.open()
         await settled(held)
         await settled(waiting)
-    assert budgets[1] <= BUDGET_S - waited_s
+    assert budgets[0] <= BUDGET_S - waited_s
 
 
 async def test_a_cancelled_wait_leaves_its_turn_to_the_next(pool: LanePool, bench: LaneBench) -> None:

@@ -21,7 +21,7 @@ from django.urls import path
 from orbit.protocol.json.values import new_id
 from orbit.sdk import OrbitClient, TaskNotSucceeded, TaskState, WorkerRunner, sync
 from tests.support.platform.clients import saved
-from tests.support.sdk.runners import quick, running
+from tests.support.sdk.runners import counted, quick, running
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -65,7 +65,7 @@ async def test_threads_share_one_client(environ: dict[str, str], worker: WorkerR
 
     assert await asyncio.to_thread(work) == [{"text": f"A{number}"} for number in range(16)]
     assert not [one for one in threading.enumerate() if one.name == "orbit-client"]
-    assert worker.counts.confirmed == 16
+    await counted(worker, lambda counts: counts.confirmed == 16)
 
 
 async def test_errors_and_other_calls_are_those_of_the_asynchronous_client(environ: dict[str, str]) -> None:
@@ -127,7 +127,7 @@ async def test_in_a_view_of_django(environ: dict[str, str], worker: WorkerRunner
         answer = await asyncio.to_thread(Client().get, "/normalize", {"text": " a "})
 
     assert answer.json() == {"text": "A"}
-    assert worker.counts.confirmed == 1
+    await counted(worker, lambda counts: counts.confirmed == 1)
 
 
 async def test_in_a_view_of_flask(environ: dict[str, str], worker: WorkerRunner) -> None:
@@ -141,4 +141,4 @@ async def test_in_a_view_of_flask(environ: dict[str, str], worker: WorkerRunner)
         answer = await asyncio.to_thread(app.test_client().get, "/normalize?text=a")
 
     assert answer.get_json() == {"text": "A"}
-    assert worker.counts.confirmed == 1
+    await counted(worker, lambda counts: counts.confirmed == 1)

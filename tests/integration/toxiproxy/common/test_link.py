@@ -187,9 +187,16 @@ async def test_a_reset_of_the_upstream_is_a_reset_for_the_client() -> None:
         reset(writer)
 
     async with fake_server(serve) as port, MySQLProxy("127.0.0.1", port) as proxy:
-        reader, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
         with pytest.raises(ConnectionResetError):
-            await asyncio.wait_for(reader.read(), DEADLINE_S)
+            await read_from(proxy.port)
+
+
+async def read_from(port: int) -> bytes:
+    """Connect and read to the end. A reset can come before the client has noticed that it is connected."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    try:
+        return await asyncio.wait_for(reader.read(), DEADLINE_S)
+    finally:
         writer.transport.abort()
 
 
@@ -202,10 +209,8 @@ async def unreadable(greeting: bytes) -> None:
         writer.close()
 
     async with fake_server(serve) as port, MySQLProxy("127.0.0.1", port) as proxy:
-        reader, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
         with pytest.raises(ConnectionResetError):
-            await asyncio.wait_for(reader.read(), DEADLINE_S)
-        writer.transport.abort()
+            await read_from(proxy.port)
 
 
 async def test_a_server_that_is_not_mysql_fails_the_run() -> None:
