@@ -64,7 +64,8 @@ async def test_an_event_is_neither_applied_nor_known_before_it_is_on_disk(flush:
             again = asyncio.create_task(other.apply(an_event(1), budget_s=PATIENT_S))
             await until(lambda: again.done() or flush.lock_waits() > 0)
             assert (first.done(), again.done(), receiver.inbox()) == (False, False, [])
-        assert (await first, await again) == (FIRST, DUPLICATE)
+        # MySQL also flushes its redo log by itself, so either call may have been the first.
+        assert (await first, await again) in [(FIRST, DUPLICATE), (DUPLICATE, FIRST)]
 
 
 async def test_a_submission_is_neither_answered_nor_repeated_before_it_is_on_disk(flush: HeldFlush) -> None:
