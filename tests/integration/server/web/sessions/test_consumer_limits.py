@@ -83,6 +83,7 @@ async def test_a_busy_consumer_with_a_backlog_gets_more_when_half_of_its_places_
 ) -> None:
     monkeypatch.setattr(consumer_module, "GATHER_S", 3_600.0)
     async with node_with(platform_dsn, credentials, Limits(node_poll_s=60)) as (node, api, subscription):
+        await node.stop_sweeping()  # it would commit what other tests have left to expire
         for _ in range(14):
             await api.submit()
         async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
@@ -121,11 +122,12 @@ async def test_a_consumer_with_nothing_to_do_leaves_the_database_alone(
     platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
     async with node_with(platform_dsn, credentials, Limits(node_poll_s=60)) as (node, api, subscription):
+        await node.stop_sweeping()  # it would commit what other tests have left to expire
         await api.submit()
         async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
             await client.capacity(8)
             await client.delivery()
-            await client.capacity(8)
+            await node.until_waiting(api.queue_id)
             before = node.platform.pool.tally.committed
             # Reads commit nothing; a loop that does not rest would claim hundreds of times meanwhile.
             for _ in range(20):
