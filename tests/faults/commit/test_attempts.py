@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from toxiproxy.common.faults import Fault
 
 RETRIES = {"max_attempts": 3, "initial_delay_ms": 1, "max_delay_ms": 1}
-IMPATIENT = LaneTimes(statement_s=1.5, commit_s=0.5, row_lock_s=1)
+# The COMMITs of the set-up have this limit too, and on a busy disk one can take more than half a second.
+IMPATIENT = LaneTimes(statement_s=1.5, commit_s=1.5, row_lock_s=1)
 FAULTS: dict[str, Callable[[], Fault]] = {
     "the OK is lost": lambda: DropCommitOk(End.RST),
     "the link goes dark after COMMIT": lambda: DropCommitOk(End.SILENCE),

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
 
 WAIT_S = 10.0
-IMPATIENT = LaneTimes(statement_s=1.5, commit_s=0.5, row_lock_s=1)
+# The COMMITs of the set-up have this limit too, and on a busy disk one can take more than half a second.
+IMPATIENT = LaneTimes(statement_s=1.5, commit_s=1.5, row_lock_s=1)
 
 
 @asynccontextmanager

@@ -43,7 +43,10 @@ async def states(quarantine: Quarantine) -> dict[str, State]:
 
 async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: Bench) -> None:
     quarantine = opened(receiver)
-    for _ in range(3):
+    await quarantine.keep(conflict(1))
+    # On OceanBase, the times of statements in quick succession can be out of order.
+    receiver.sql("UPDATE receiver_quarantine SET first_seen_at = '2026-01-01', last_seen_at = '2026-01-01'")
+    for _ in range(2):
         await quarantine.keep(conflict(1))
     (entry,) = await quarantine.entries()
     assert (entry.times_seen, entry.state, entry.reason) == (3, State.OPEN, Outcome.EVENT_CONFLICT)
