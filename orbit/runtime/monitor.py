@@ -8,12 +8,16 @@ It answers GET and HEAD, one request for each connection. The number of connecti
 size of a request, and the times for the request and for the answer are limited. So a slow, broken or hostile client
 cannot disturb the process. Nor can silent connections keep out probes: a new connection replaces the one that has
 waited longest without a request. There is no encryption.
+
+The probes of load balancers are often typed by hand, and lack a `Host` header or a version. So whatever has a method
+and a path is answered, which h11's parser would refuse. That is safe, because no body or second request is ever read.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -41,6 +45,9 @@ EXCHANGE_S: Final = 5.0
 PAUSE_S: Final = 0.01
 """After each connection. So many clients that ask again and again take only a small part of the event loop's time."""
 AGAIN_S: Final = 0.1
+
+_FOLD: Final = re.compile(r"\r?\n[ \t]+")
+"""A line that begins with a space continues the header before it."""
 
 _log: Final = get_logger(__name__)
 
@@ -237,26 +244,23 @@ async def _exchange(
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
-    http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES)
-    try:
-        async with asyncio.timeout(IDLE_S):
-            head: h11.Request | HTTPStatus = await _read_head(reader, http)
-    except h11.RemoteProtocolError as error:
-        head = HTTPStatus(error.error_status_hint)
+    async with asyncio.timeout(IDLE_S):
+        head = await _read_head(reader)
     async with asyncio.timeout(EXCHANGE_S):
         if isinstance(head, HTTPStatus):
             page, with_body = plain(head), True
         else:
             places.busy(task)
-            page, with_body = await _page(head, answer), head.method != b"HEAD"
-        await _send(writer, http, page, with_body=with_body)
+            method, request = head
+            page, with_body = await _page(method, request, answer), method != "HEAD"
+        await _send(writer, page, with_body=with_body)
         places.idle(task)
         # The client closes first. Closing here while it still sends would reset the connection before it can read.
         while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
             await asyncio.sleep(PAUSE_S)
 
 
-async def _send(writer: asyncio.StreamWriter, http: h11.Connection, page: Page, *, with_body: bool) -> None:
+async def _send(writer: asyncio.StreamWriter, page: Page, *, with_body: bool) -> None:
     headers = [
         ("Content-Type", page.content_type),
         ("Content-Length", str(len(page.body))),
@@ -265,29 +269,47 @@ async def _send(writer: asyncio.StreamWriter, http: h11.Connection, page: Page, 
         *page.headers.items(),
     ]
     response = h11.Response(status_code=page.status, reason=page.status.phrase, headers=headers)
-    writer.write(http.send(response) + (page.body if with_body else b""))
+    writer.write(h11.Connection(h11.SERVER).send(response) + (page.body if with_body else b""))
     if writer.can_write_eof():
         writer.write_eof()
     await writer.drain()
 
 
-async def _read_head(reader: asyncio.StreamReader, http: h11.Connection) -> h11.Request:
-    while (event := http.next_event()) is h11.NEED_DATA:
-        # h11 only limits a head that is incomplete, so it gets small parts.
-        http.receive_data(await reader.read(1024))
-    if isinstance(event, h11.Request):
-        return event
-    raise EOFError
+async def _read_head(reader: asyncio.StreamReader) -> tuple[str, Request] | HTTPStatus:
+    """Return the method and the request, or the status that refuses it. Raises EOFError if the client leaves first."""
+    head = bytearray(await reader.readexactly(1))
+    if not head.isalpha():
+        # A client that speaks TLS would wait for an answer, and never send an empty line.
+        return HTTPStatus.BAD_REQUEST
+    while not head.endswith((b"\n\n", b"\n\r\n")):
+        try:
+            head += await reader.readuntil(b"\n")
+        except asyncio.LimitOverrunError:
+            return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
+        if len(head) > HEAD_BYTES:
+            return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
+    return _parse(head.decode("latin-1"))
 
 
-async def _page(head: h11.Request, answer: Answer) -> Page:
-    if head.method not in {b"GET", b"HEAD"}:
-        return plain(HTTPStatus.METHOD_NOT_ALLOWED)
-    path, _, query = head.target.decode().partition("?")
+def _parse(head: str) -> tuple[str, Request] | HTTPStatus:
+    """Return what `_read_head` does. Lines that are no headers are left out. No I/O."""
+    first, *lines = _FOLD.sub(" ", head).split("\n")
+    method, _, rest = first.removesuffix("\r").partition(" ")
+    if not rest:
+        return HTTPStatus.BAD_REQUEST
+    path, _, query = rest.partition(" ")[0].partition("?")
     headers: dict[str, str] = {}
-    for name, value in ((name.decode(), value.decode("latin-1")) for name, value in head.headers):
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    request = Request(unquote(path), dict(parse_qsl(query)), headers)
+    for line in lines:
+        name, colon, value = line.partition(":")
+        if colon:
+            name, value = name.lower(), value.strip(" \t\r")
+            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    return method, Request(unquote(path), dict(parse_qsl(query)), headers)
+
+
+async def _page(method: str, request: Request, answer: Answer) -> Page:
+    if method not in {"GET", "HEAD"}:
+        return plain(HTTPStatus.METHOD_NOT_ALLOWED)
     try:
         return await answer(request)
     except Exception:  # noqa: BLE001 - a defect in a page must not look like a dead process

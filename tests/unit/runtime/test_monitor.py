@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from orbit.page.access import Access
 from orbit.runtime import monitor
-from orbit.runtime.monitor import Address, CannotListen, Page, alive, health, monitoring, parse_address
+from orbit.runtime.monitor import Address, CannotListen, Page, alive, answering, health, monitoring, parse_address
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Pages
@@ -58,7 +59,6 @@ async def ask(address: Address, request: str) -> bytes:
         ("GET /other HTTP/1.1", 404, b"Not Found\n"),
         ("GET /broken HTTP/1.1", 500, b"Internal Server Error\n"),
         ("nonsense", 400, b"Bad Request\n"),
-        ("GET /livez HTTP/1.1\r\nHost: second", 400, b"Bad Request\n"),
     ],
 )
 async def test_each_request_has_its_answer(request_line: str, status: int, body: bytes) -> None:
@@ -66,6 +66,52 @@ async def test_each_request_has_its_answer(request_line: str, status: int, body:
         head, _, given = (await ask(address, f"{request_line}\r\nHost: any\r\n\r\n")).partition(b"\r\n\r\n")
     assert head.startswith(f"HTTP/1.1 {status} ".encode())
     assert given == body
+
+
+@pytest.mark.parametrize(
+    "probe",
+    [
+        "GET /livez HTTP/1.1\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nHost: one\r\nHost: two\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nHost : one\r\nno header\r\nContent-Length: none\r\n\r\n",
+        "GET /livez HTTP/1.1 \r\n\r\n",
+        "GET /livez\r\n\r\n",
+        "GET /livez HTTP/1.0\n\n",
+    ],
+)
+async def test_a_probe_that_was_typed_by_hand_is_answered(probe):
+    async with monitoring(ANY, PAGES) as address:
+        assert (await ask(address, probe)).startswith(b"HTTP/1.1 200 OK\r\n")
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ("Host: localhost:80\r\n", 200),
+        ("Host:\r\n localhost\r\n", 200),
+        ("", 421),
+        ("Host: other.example\r\n", 421),
+        ("Host: localhost\r\nHost: other.example\r\n", 421),
+        ("Host: other.example\r\nHost: localhost\r\n", 421),
+    ],
+)
+async def test_a_page_without_a_token_still_needs_one_loopback_host(headers, status):
+    async def answer(request):
+        return Access(ANY, None).refusal(request) or await alive()
+
+    async with answering(ANY, answer) as address:
+        assert (await ask(address, f"GET / HTTP/1.1\r\n{headers}\r\n")).startswith(f"HTTP/1.1 {status} ".encode())
+
+
+@pytest.mark.parametrize(
+    ("begin", "status"),
+    [("\x16\x03\x01", 400), ("GET / HTTP/1.1\r\n" + "X: y\r\n" * 6000, 431)],
+    ids=["TLS", "many lines"],
+)
+async def test_what_cannot_become_a_request_is_refused_before_its_end(begin, status):
+    async with monitoring(ANY, PAGES) as address:
+        assert (await ask(address, begin)).startswith(f"HTTP/1.1 {status} ".encode())
 
 
 async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are_served(
