@@ -22,6 +22,7 @@ from orbit.sdk.runner.rules import GRACE_S
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.testing.clock import FakeClock
+from orbit.sdk.usercode.results import written
 
 DEADLINE_S: Final = 300.0
 """The default time limit of an attempt, the same as that of the platform."""
@@ -89,7 +90,7 @@ async def run_handler(
     """
     limits = limits or Limits()
     registered = register(handler, "handler", "v1", "v1")
-    value = strict.parse(msgspec.json.encode(payload), max_bytes=limits.payload_bytes)
+    value = strict.parse(written(payload), max_bytes=limits.payload_bytes)
     now, sleep = (clock, clock.sleep) if clock is not None else (time.monotonic, asyncio.sleep)
     context = TaskContext(
         task_id=task_id or new_id(),

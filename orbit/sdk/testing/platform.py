@@ -45,6 +45,7 @@ from orbit.sdk.session.channel import Channel
 from orbit.sdk.testing.peer import Peer, PeerConnection
 from orbit.sdk.testing.pipe import Pipe
 from orbit.sdk.testing.tasks import FakeAttempt, FakeTask
+from orbit.sdk.usercode.results import written
 
 EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
 """The time at which the platform's clock starts. A worker may only use differences of times."""
@@ -125,7 +126,7 @@ class FakePlatform(Peer):
         task = FakeTask(
             task_id=new_id(),
             capability=Capability(handler=handler, handler_version=version, payload_version=payload_version),
-            payload=msgspec.Raw(msgspec.json.encode(payload)),
+            payload=msgspec.Raw(written(payload)),
             max_attempts=max_attempts,
             attempt_timeout_ms=attempt_timeout_ms,
             recovery_safety=recovery_safety,

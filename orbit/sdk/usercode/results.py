@@ -1,12 +1,14 @@
 """Write a payload, or what a handler returned, as JSON. Nothing is changed silently: what has no JSON is refused.
 
-msgspec writes null for NaN, and refuses subclasses of float, int and str such as `numpy.float64`.
+msgspec writes null for NaN, and refuses subclasses of float, int and str such as `numpy.float64`. It also
+refuses the keys True, False and None, which `json.dumps` writes as "true", "false" and "null".
 """
 
 from __future__ import annotations
 
 import dataclasses
 import math
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from types import MappingProxyType
@@ -14,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from orbit.protocol.json import strict
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX, RESULT_DEPTH_MAX, check_numbers, result_text
 from orbit.sdk.usercode.exceptions import class_name
@@ -21,6 +24,7 @@ from orbit.sdk.usercode.exceptions import class_name
 _BASES: Final[Mapping[type, Callable[[Any], object]]] = MappingProxyType(
     {float: float.__float__, int: int.__int__, str: str.__str__}
 )
+_CONVERTED_KEY: Final = re.compile(rb'"(?:true|false|null)":')
 
 
 class Unfit(Exception):
@@ -47,7 +51,7 @@ def text_of(value: object, limits: Limits) -> str | None:
     if value is None:
         return None
     try:
-        data = _written(value)
+        data = written(value)
         if len(data) <= RESULT_BYTES_MAX:
             return _checked(_finite_only(value, data), limits)
     except BaseException:  # noqa: BLE001 - the user's object can run any code while it is read
@@ -59,16 +63,21 @@ def text_of(value: object, limits: Limits) -> str | None:
 
 
 def _json(value: object) -> bytes:
-    return _finite_only(value, _written(value))
+    data = _finite_only(value, written(value))
+    if _CONVERTED_KEY.search(data):
+        # True and "true" have become the same key, if a dict has both. The strict parser refuses that.
+        strict.parse(data, max_bytes=len(data))
+    return data
 
 
-def _written(value: object) -> bytes:
+def written(value: object) -> bytes:
+    """Return the JSON of a value without the checks of `payload_of`. Raises what msgspec raises."""
     return msgspec.json.encode(value, enc_hook=_base)
 
 
 def _finite_only(value: object, data: bytes) -> bytes:
     """Return the JSON of a value, unless msgspec has written null for a number."""
-    if b"null" in data and not _finite(msgspec.to_builtins(value, str_keys=True, enc_hook=_base_or_raw)):
+    if b"null" in data and not _finite(msgspec.to_builtins(value, enc_hook=_base_or_raw)):
         raise ValueError
     return data
 
@@ -81,9 +90,11 @@ def _checked(data: bytes, limits: Limits) -> str:
 
 
 def _base(value: object) -> object:
-    """Convert an instance of a subclass to its built-in class, without running the subclass's code."""
+    """Convert a key to its text, or an instance of a subclass to its built-in class without running its code."""
+    if value is None or type(value) is bool:
+        return msgspec.json.encode(value).decode()  # msgspec only asks for these as keys
     for kind, convert in _BASES.items():
-        if issubclass(type(value), kind) and type(value) is not bool:  # the key True is not the key 1
+        if issubclass(type(value), kind):
             return convert(value)
     raise TypeError
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -13,6 +14,7 @@ import msgspec
 import pytest
 
 from orbit.protocol.limits import Limits
+from orbit.sdk.testing import FakePlatform
 from orbit.sdk.usercode.results import TooLarge, Unfit, payload_of, text_of
 
 NAN: Final = float("nan")
@@ -136,8 +138,34 @@ def test_a_payload_can_be_null_and_has_no_limit_here_but_is_strict_too() -> None
         payload_of([None, float("nan")])
 
 
-@pytest.mark.parametrize("write", [payload_of, lambda value: text_of(value, Limits())])
-def test_the_key_true_does_not_become_the_key_1(write: Callable[[object], object]) -> None:
-    with pytest.raises(Unfit, match=r"bool as a key at \$\.x"):
-        write(Row({True: 3}))
-    assert write({1: True}) == write({"1": True})
+WRITERS: Final = [payload_of, lambda value: text_of(value, Limits())]
+
+
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize(
+    "value", [{True: 3}, {False: None}, {None: [{True: None}]}, {True: 1, "1": 2}, {1: True, Text("a"): None, 1.5: 2}]
+)
+def test_keys_are_written_as_json_dumps_does(write, value):
+    assert json.loads(write(Row(value))) == {"x": json.loads(json.dumps(value))}
+
+
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize(
+    ("value", "part"),
+    [
+        ({True: 1, "true": 2}, "dict at $.x"),
+        ({"false": 1, False: 2}, "dict at $.x"),
+        ({None: 1, "null": 2}, "dict at $.x"),
+        ({True: NAN}, "float at $.x[member 1]"),
+        ({(1, 2): 3}, "tuple as a key at $.x"),
+    ],
+)
+def test_no_key_makes_a_value_disappear(write, value, part):
+    with pytest.raises(Unfit) as caught:
+        write(Row(value))
+    assert caught.value.part == part
+
+
+async def test_the_test_kit_takes_the_keys_that_the_client_takes():
+    platform = FakePlatform()
+    assert bytes(platform.tasks[platform.submit("h", {True: 3})].payload) == b'{"true":3}'
