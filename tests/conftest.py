@@ -9,9 +9,12 @@ from typing import TYPE_CHECKING, Any
 import hypothesis
 import pytest
 
-from orbit.sandbox import PLATFORM_PRIVILEGES, MySQLServer, mysql_server
+from orbit.sandbox import MySQLServer, mysql_server
+from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
+from tests.support.database.in_memory import cache_in_memory
 from tests.support.database.seekdb import seekdb
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
+from tests.support.platform.databases import fresh_platform
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,6 +25,7 @@ pytest_plugins = (
     "tests.support.browser",  # chromium
     "tests.support.database.lanes",  # bench
     "tests.support.database.proxied",  # table
+    "tests.support.event_loop",
     "tests.support.jitter",  # --jitter
     "tests.support.platform.nodes",  # node, credentials, api
     "tests.support.platform.spans",  # spans
@@ -44,6 +48,10 @@ hypothesis.settings.register_profile(
     "fuzz", parent=hypothesis.settings.get_profile("suite"), max_examples=5_000, derandomize=False
 )
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "suite"))
+
+
+def pytest_configure() -> None:
+    os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))
 
 
 @pytest.fixture(scope="session")
@@ -83,17 +91,11 @@ def receiver_dsns(receiver_server: MySQLServer) -> Iterator[ReceiverDSNs]:
     receiver_server.drop_database(database)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def platform_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """One migrated platform database for the session. Each test bootstraps its own names, so tests do not affect each
-    other."""
-    from orbit.server.records.migrate import migrate  # noqa: PLC0415 - most tests need no platform
-
-    database = mysql.create_database("platform")
-    dsn = mysql.create_account(database, PLATFORM_PRIVILEGES)
-    migrate(dsn)
-    yield dsn
-    mysql.drop_database(database)
+    """A migrated platform database for one test file. Each test bootstraps its own names in it."""
+    with fresh_platform(mysql) as dsn:
+        yield dsn
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

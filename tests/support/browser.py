@@ -79,7 +79,7 @@ class Watched:
             assert path.stat().st_size < SCREENSHOT_BYTES
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 async def chromium() -> AsyncIterator[Browser]:
     """Debian's Chromium. Without it, the test is skipped, but fails on a build service."""
     path = shutil.which("chromium")

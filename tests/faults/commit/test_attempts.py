@@ -19,7 +19,7 @@ from orbit.server.platform import Platform
 from orbit.server.services.workers.assignments import Claimed
 from orbit.server.services.workers.situation import look
 from orbit.server.wake import Wake
-from tests.support.platform.deliveries import fresh_platform
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
 from toxiproxy import CutAfterCommit, CutBeforeCommit, DropCommitOk, End, MySQLProxy

@@ -81,7 +81,7 @@ async def test_an_unconfirmed_commit_is_settled_inside_the_lease_and_then_acknow
     assert armed.fired
     assert (again["failure"], again["outcome"]) == ("CommitUnconfirmed", "unconfirmed")
     assert (line["delivery_attempt"], row["attempts"]) == (1, 1)
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_a_commit_still_in_doubt_at_the_end_of_a_drain_is_not_acknowledged(
@@ -105,5 +105,5 @@ async def test_a_commit_still_in_doubt_at_the_end_of_a_drain_is_not_acknowledged
     release.set()
     await armed.wait_finished(30)
     # It was committed after all. Nobody was told, so the platform will deliver it again.
-    assert receiver.view()["applied_events"] == 1
-    assert [row["state"] for row in deliveries(platform_dsn, subscription_id)] == ["LEASED"]
+    assert (await receiver.view())["applied_events"] == 1
+    assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED"]

@@ -105,8 +105,8 @@ async def test_commits_that_stand_still_spend_no_second_attempt(
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
         assert {row["attempts"] for row in rows} <= {1, 2}
-        assert len(receiver.inbox()) == len(receiver.views()) == EVENTS + stored_before
-        assert {view["applied_events"] for view in receiver.views()} == {1}
+        assert len(await receiver.inbox()) == len(await receiver.views()) == EVENTS + stored_before
+        assert {view["applied_events"] for view in await receiver.views()} == {1}
 
 
 async def test_a_start_is_refused_while_commits_stand_still(

@@ -22,8 +22,8 @@ from tests.support.database.lanes import (
     inserting,
     proxied_lane,
     settled,
-    until,
 )
+from tests.support.processes.waiting import eventually
 from toxiproxy import (
     CutAfterCommit,
     CutBeforeCommit,
@@ -85,7 +85,7 @@ async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
         assert caught.value.errno == errno
         assert caught.value.__context__ is None
         assert lane.last_outcome is Outcome.UNCONFIRMED
-        await until(lambda: bench.ids() == ["a", "b"])
+        await eventually(bench.ids, lambda rows: rows == ["a", "b"])
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
 
 
@@ -103,7 +103,7 @@ async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
         if end is not End.SILENCE:
             await bench.gone(caught.value.connection_id)
-        assert bench.ids() == ["next"]
+        assert await bench.ids() == ["next"]
 
 
 @pytest.mark.parametrize(("commit_s", "budget_s"), [(0.3, 3600.0), (3600.0, 1.0)])
@@ -119,10 +119,10 @@ async def test_a_commit_without_an_answer_ends_in_time_and_may_still_be_done_lat
         with pytest.raises(CommitUnconfirmed) as caught:
             await lane.run(inserting("a"), budget_s=budget_s)
         assert caught.value.errno is None
-        assert bench.ids() == []
+        assert await bench.ids() == []
         release.set()
         await held.wait_finished(PATIENCE_S)
-        assert bench.ids() == ["a"]
+        assert await bench.ids() == ["a"]
 
 
 async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None:
@@ -152,7 +152,7 @@ async def test_an_answer_that_comes_too_late_is_read_by_nobody(bench: LaneBench)
         await delayed.wait_finished(PATIENCE_S)
         be_patient(lane)
         assert await lane.read(lambda tx: tx.fetch(Statement("SELECT 'mine'")), budget_s=BUDGET_S) == [("mine",)]
-        assert bench.ids() == ["a"]
+        assert await bench.ids() == ["a"]
 
 
 @pytest.mark.parametrize("fault", [HoldCommit, DropCommitOk], ids=["on its way", "done"])
@@ -172,7 +172,7 @@ async def test_a_cancellation_inside_commit_passes_on_and_is_recorded_as_unconfi
         assert unconfirmed is not None
         assert lane.last_outcome is Outcome.UNCONFIRMED
         release.set()
-        await until(lambda: bench.ids() == ["a"])
+        await eventually(bench.ids, lambda rows: rows == ["a"])
         await _goes_on_with_a_new_connection(lane, proxy, unconfirmed.connection_id)
 
 
@@ -229,7 +229,7 @@ async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: L
             outcomes.append((canceller.entry.point, lane.last_outcome))
             if canceller.entry.thread_id is not None:
                 await bench.gone(canceller.entry.thread_id)
-            there = [found for found in bench.ids() if found.startswith(row)]
+            there = [found for found in await bench.ids() if found.startswith(row)]
             assert there in ([], [row, row + "-b"])
             if behind is None:
                 assert there == []

@@ -12,8 +12,10 @@ from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.naive import LookingStore
+from tests.support.timeouts import timing_out, timing_out_if_silent
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy.common.faults import (
     Armed,
@@ -36,14 +38,11 @@ from toxiproxy.mysql.proxy import MySQLProxy
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from receiver.inbox.store import Store
 
 FIRST = Applied(applied=True, duplicate=False)
 DUPLICATE = Applied(applied=True, duplicate=True)
-# Short where a test waits it out (COMMIT, row locks), ample where a busy machine must not be taken for a fault.
-HASTY = LaneTimes(connect_s=2.0, statement_s=10.0, commit_s=1.0, row_lock_s=1)
-# The server forgets a vanished client after four seconds: long after the first row lock has timed out.
-FORGETFUL = LaneTimes(connect_s=2.0, statement_s=3.0, commit_s=1.0, row_lock_s=1, wait_timeout_s=4, idle_s=2)
+# No two limits have the same length, because a test names the one that it ends by its length.
+TIMES = LaneTimes(connect_s=3.0, statement_s=4.5, commit_s=4.0, row_lock_s=1)
 HANG_S = 40.0
 """No single call of these tests may take this long; deadlines of the lane end it far earlier."""
 
@@ -51,17 +50,17 @@ HANG_S = 40.0
 class Proxied:
     """A store behind a fault proxy; others of the same bench go straight to MySQL."""
 
-    def __init__(self, receiver: Bench, proxy: MySQLProxy, times: LaneTimes) -> None:
+    def __init__(self, receiver: Bench, proxy: MySQLProxy, version: str) -> None:
         self.proxy = proxy
         # Settings, insert and upsert. OceanBase is first asked for its version.
-        self._before_commit = 4 if "OceanBase" in receiver.sql("SELECT VERSION() AS v")[0]["v"] else 3
+        self._before_commit = 4 if "OceanBase" in version else 3
         self.dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
-        self.store = receiver.store(dsn=self.dsn, times=times)
+        self.store = receiver.store(dsn=self.dsn, times=TIMES)
 
     async def unconfirmed(self, armed: Armed) -> CommitUnconfirmed:
         """Apply event 1 and get CommitUnconfirmed while the fault fires; the connection says nothing afterwards."""
         before = self.store.unconfirmed
-        async with asyncio.timeout(HANG_S):
+        async with asyncio.timeout(HANG_S), timing_out_if_silent(TIMES.commit_s, armed):
             with pytest.raises(CommitUnconfirmed) as raised:
                 await self.store.apply(an_event(1))
         assert armed.fired
@@ -77,9 +76,10 @@ class Proxied:
 
 
 @asynccontextmanager
-async def proxied(receiver: Bench, times: LaneTimes = HASTY) -> AsyncIterator[Proxied]:
+async def proxied(receiver: Bench) -> AsyncIterator[Proxied]:
+    (server,) = await receiver.sql("SELECT VERSION() AS version")
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
-        yield Proxied(receiver, proxy, times)
+        yield Proxied(receiver, proxy, server["version"])
 
 
 @pytest.mark.usefixtures("every_path")
@@ -101,12 +101,12 @@ async def test_a_commit_whose_ok_is_lost_is_unconfirmed_visible_and_then_a_dupli
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(fault)
         await behind.unconfirmed(armed)
-        assert list(receiver.applied_flags()) == [an_id(1)]
-        before = receiver.views()
+        assert list(await receiver.applied_flags()) == [an_id(1)]
+        before = await receiver.views()
         assert await receiver.store().apply(an_event(1)) == DUPLICATE
         assert await behind.store.apply(an_event(1)) == DUPLICATE
-        assert receiver.views() == before
-        assert receiver.view()["applied_events"] == 1
+        assert await receiver.views() == before
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.parametrize(
@@ -125,10 +125,10 @@ async def test_a_commit_lost_under_eight_events_has_eight_right_answers_afterwar
         assert armed.fired
         assert [type(one) for one in lost] == [CommitUnconfirmed] * 8
         assert behind.store.unconfirmed == 8
-        assert len(receiver.inbox()) == (8 if then.duplicate else 0)
+        assert len(await receiver.inbox()) == (8 if then.duplicate else 0)
         assert await asyncio.gather(*(behind.store.apply(event) for event in events)) == [then] * 8
-    assert len(receiver.inbox()) == 8
-    assert [view["applied_events"] for view in receiver.views()] == [1] * 8
+    assert len(await receiver.inbox()) == 8
+    assert [view["applied_events"] for view in await receiver.views()] == [1] * 8
 
 
 @pytest.mark.usefixtures("every_path")
@@ -141,9 +141,9 @@ async def test_a_commit_that_never_reached_mysql_is_unconfirmed_as_well_and_then
         error = await behind.unconfirmed(armed)
         # By nothing in it can the caller tell this from a lost answer.
         assert (error.errno, error.kind) == (2013, Kind.UNCONFIRMED)
-        assert receiver.inbox() == []
+        assert await receiver.inbox() == []
         assert await receiver.store().apply(an_event(1)) == FIRST
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.usefixtures("every_path")
@@ -151,7 +151,7 @@ async def test_a_commit_cut_right_after_it_was_sent_is_applied_once_whichever_wa
     async with proxied(receiver) as behind:
         await behind.unconfirmed(behind.proxy.arm(CutAfterCommit()))
         assert await receiver.store().apply(an_event(1)) in {FIRST, DUPLICATE}
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.usefixtures("every_path")
@@ -166,7 +166,7 @@ async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_dup
             assert not reconciling.done()
             release.set()
         assert reconciling.result() == DUPLICATE
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.usefixtures("every_path")
@@ -175,29 +175,29 @@ async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
         await behind.unconfirmed(armed)
-        second = receiver.store(times=HASTY)
+        second = receiver.store(times=TIMES)
         for _ in range(2):
             with pytest.raises(NotCommitted) as raised:
                 await second.apply(an_event(1))
             assert (raised.value.errno, raised.value.kind) == (1205, Kind.RETRY)
-        assert receiver.inbox() == []
+        assert await receiver.inbox() == []
         release.set()
         await armed.wait_finished(HANG_S)
         assert await second.apply(an_event(1)) == DUPLICATE
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_looking_for_the_row_answers_wrongly_where_trying_again_answers_rightly(receiver: Bench) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
-        lane = receiver.lane(behind.dsn, times=HASTY)
+        lane = receiver.lane(behind.dsn, times=TIMES)
         looking = LookingStore(lane, consumer_name=NAME, queue_id=QUEUE, looking=receiver.lane())
-        assert await looking.apply_and_look(an_event(1)) is None  # "it was rolled back"
-        assert armed.fired
+        async with timing_out(TIMES.commit_s, after=armed):
+            assert await looking.apply_and_look(an_event(1)) is None  # "it was rolled back"
         release.set()
         await armed.wait_finished(HANG_S)
-        assert list(receiver.applied_flags()) == [an_id(1)]  # it was not
+        assert list(await receiver.applied_flags()) == [an_id(1)]  # it was not
         assert await receiver.store().apply(an_event(1)) == DUPLICATE
 
 
@@ -218,7 +218,7 @@ async def test_an_ok_that_comes_too_late_is_read_by_nobody(receiver: Bench) -> N
 async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_connection_unused(
     receiver: Bench, fault: type[HoldCommit] | type[DelayCommitOk]
 ) -> None:
-    async with proxied(receiver, LaneTimes()) as behind:
+    async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(fault(release))
         task = asyncio.create_task(behind.store.apply(an_event(1)))
@@ -245,7 +245,7 @@ async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(
         with pytest.raises(asyncio.CancelledError):
             await task
         assert store.unconfirmed == 0
-    assert list(receiver.applied_flags()) == [an_id(1)]
+    assert list(await receiver.applied_flags()) == [an_id(1)]
     assert await store.apply(an_event(2, version=2)) == FIRST
 
 
@@ -254,17 +254,17 @@ async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(
 async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_never_hangs(
     receiver: Bench, after_statement: int
 ) -> None:
-    async with proxied(receiver, FORGETFUL) as behind:
+    async with proxied(receiver) as behind:
         armed = behind.proxy.arm(DarkLink(after_statement))
-        async with asyncio.timeout(HANG_S):
+        async with timing_out(TIMES.statement_s if after_statement else TIMES.connect_s, after=armed):
             with pytest.raises(NotCommitted) as raised:
                 await behind.store.apply(an_event(1))
-        assert armed.fired
         assert raised.value.kind is Kind.RECONNECT
         assert behind.store.unconfirmed == 0
         behind.proxy.heal()
-        assert await _until_decided(behind.store) == FIRST
-        assert receiver.view()["applied_events"] == 1
+        await _forget_sessions(receiver)
+        assert await behind.store.apply(an_event(1)) == FIRST
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.usefixtures("every_path")
@@ -272,15 +272,16 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
 async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server_forgets_the_session(
     receiver: Bench, fault: Fault
 ) -> None:
-    async with proxied(receiver, FORGETFUL) as behind:
+    async with proxied(receiver) as behind:
         await behind.unconfirmed(behind.proxy.arm(fault))
         behind.proxy.heal()
         # The lost session still holds its row locks: at first every answer is "still in doubt".
         with pytest.raises(NotCommitted) as raised:
             await behind.store.apply(an_event(1))
         assert raised.value.errno == 1205
-        assert await _until_decided(behind.store) == FIRST
-        assert receiver.view()["applied_events"] == 1
+        await _forget_sessions(receiver)
+        assert await behind.store.apply(an_event(1)) == FIRST
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.usefixtures("every_path")
@@ -289,7 +290,7 @@ async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_thro
         await behind.unconfirmed(behind.proxy.arm(DropCommitOk()))
         for fault in (RefuseConnect(), SilentConnect(), CutInHandshake("login")):
             armed = behind.proxy.arm(fault)
-            async with asyncio.timeout(HANG_S):
+            async with asyncio.timeout(HANG_S), timing_out_if_silent(TIMES.connect_s, armed):
                 with pytest.raises(NotCommitted) as raised:
                     await behind.store.apply(an_event(1))
             assert armed.fired
@@ -311,12 +312,12 @@ async def test_commits_of_other_lanes_pass_while_one_is_lost(receiver: Bench) ->
         assert await held == FIRST
 
 
-async def _until_decided(store: Store) -> Applied:
-    """Apply event 1 again until it is decided, as the receiver does within a lease."""
-    async with asyncio.timeout(HANG_S):
-        while True:
-            try:
-                return await store.apply(an_event(1))
-            except NotCommitted as error:
-                if not error.kind.passes:
-                    raise
+async def _forget_sessions(receiver: Bench) -> None:
+    """End the sessions that hold locks, as the server does after `wait_timeout`; see test_lane_dark_links.py."""
+    holders = (
+        "SELECT DISTINCT processlist_id AS id FROM performance_schema.data_locks"
+        " JOIN performance_schema.threads USING (thread_id) WHERE object_schema = DATABASE()"
+    )
+    for holder in await receiver.sql(holders):
+        await receiver.sql("KILL CONNECTION %s", holder["id"])
+    await eventually(lambda: receiver.sql(holders), lambda rows: not rows)

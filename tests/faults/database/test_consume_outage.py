@@ -69,7 +69,7 @@ async def test_an_outage_of_many_leases_spends_no_attempt(
                 platform_dsn, subscription_id, lambda rows: sum(row["attempts"] for row in rows[1:]) == 0
             )
             while time.monotonic() < away_since + OUTAGE_S:
-                assert sum(row["attempts"] for row in deliveries(platform_dsn, subscription_id)[1:]) == 0
+                assert sum(row["attempts"] for row in (await deliveries(platform_dsn, subscription_id))[1:]) == 0
                 await asyncio.sleep(0.5)
             assert await process.logged(message("database still unavailable"), count=3)
             await asyncio.to_thread(control.start)
@@ -83,8 +83,8 @@ async def test_an_outage_of_many_leases_spends_no_attempt(
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
         assert {row["attempts"] for row in rows} == {1}
-        assert len(receiver.inbox()) == len(receiver.views()) == 13
-        assert {view["applied_events"] for view in receiver.views()} == {1}
+        assert len(await receiver.inbox()) == len(await receiver.views()) == 13
+        assert {view["applied_events"] for view in await receiver.views()} == {1}
 
 
 async def test_a_receiver_that_waits_for_its_database_still_drains_at_once(
@@ -106,5 +106,5 @@ async def test_a_receiver_that_waits_for_its_database_still_drains_at_once(
             process.send(signal.SIGTERM)
             assert await process.ended(10) == (0, "")
         # The event never reached the database, so its attempt is given back.
-        (row,) = deliveries(platform_dsn, subscription_id)
+        (row,) = await deliveries(platform_dsn, subscription_id)
         assert (row["state"], row["attempts"]) == ("PENDING", 0)

@@ -20,6 +20,7 @@ from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, h
 from tests.support.database.lanes import until
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import bench
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -63,7 +64,7 @@ async def test_an_event_is_neither_applied_nor_known_before_it_is_on_disk(flush:
             await flush.held()
             again = asyncio.create_task(other.apply(an_event(1), budget_s=PATIENT_S))
             await until(lambda: again.done() or flush.lock_waits() > 0)
-            assert (first.done(), again.done(), receiver.inbox()) == (False, False, [])
+            assert (first.done(), again.done(), await receiver.inbox()) == (False, False, [])
         # MySQL also flushes its redo log by itself, so either call may have been the first.
         assert (await first, await again) in [(FIRST, DUPLICATE), (DUPLICATE, FIRST)]
 
@@ -109,16 +110,19 @@ async def test_a_delivery_is_not_acknowledged_before_its_event_is_on_disk(
                 await flush.held()
                 # COMMIT's answer does not come, and the receiver asks again: now it could meet its own row.
                 await process.logged(message("commit unconfirmed"))
-                await until(lambda: flush.lock_waits() > 0 or _states(platform_dsn, subscription_id) == ["ACKED"])
-                assert (_states(platform_dsn, subscription_id), receiver.inbox()) == (["LEASED"], [])
+                await eventually(
+                    lambda: _states(platform_dsn, subscription_id),
+                    lambda rows: flush.lock_waits() > 0 or rows == ["ACKED"],
+                )
+                assert (await _states(platform_dsn, subscription_id), await receiver.inbox()) == (["LEASED"], [])
             await until_deliveries(
                 platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows] == ["ACKED"], within_s=60
             )
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
-def _states(platform: DSN, subscription_id: str) -> list[str]:
-    return [row["state"] for row in deliveries(platform, subscription_id)]
+async def _states(platform: DSN, subscription_id: str) -> list[str]:
+    return [row["state"] for row in await deliveries(platform, subscription_id)]
 
 
 async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_sides_refuse_it(tmp_path: Path) -> None:
@@ -149,9 +153,9 @@ async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_s
 async def test_semi_synchronous_replication_must_wait_before_the_row_is_seen(own_mysql: MySQLServer) -> None:
     accounts = receiver_accounts(own_mysql, own_mysql.create_database("receiver"))
     async with bench(accounts) as receiver:
-        receiver.sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
+        await receiver.sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
         await check_at_start(receiver.lane())
-        receiver.sql("SET GLOBAL rpl_semi_sync_source_wait_point = AFTER_COMMIT")
+        await receiver.sql("SET GLOBAL rpl_semi_sync_source_wait_point = AFTER_COMMIT")
         refusal = "rpl_semi_sync_source_wait_point is AFTER_COMMIT, needed: AFTER_SYNC"
         with pytest.raises(DatabaseRefused, match=refusal):
             await check_at_start(receiver.lane())

@@ -32,6 +32,7 @@ from tests.support.database.lanes import (
     until,
 )
 from tests.support.database.stalls import waiting_for_a_replica
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -107,7 +108,7 @@ async def test_a_frozen_server_holds_no_call_beyond_its_deadline(bench: LaneBenc
     be_patient(fresh)
     await lane.run(inserting("c"), budget_s=BUDGET_S)
     await fresh.run(inserting("d"), budget_s=BUDGET_S)
-    assert {"c", "d"} <= set(bench.ids())
+    assert {"c", "d"} <= set(await bench.ids())
 
 
 async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBench, control: Control) -> None:
@@ -123,7 +124,7 @@ async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBenc
                 await lane.run(work, budget_s=BUDGET_S)
     finally:
         control.resume()
-    await until(lambda: bench.ids() == ["a"])
+    await eventually(bench.ids, lambda rows: rows == ["a"])
 
 
 async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: Control) -> None:
@@ -167,12 +168,12 @@ async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(bench: Lan
 
 async def test_a_lane_takes_its_leave_of_the_server(bench: LaneBench) -> None:
     aborted = "SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Aborted_clients'"
-    before = bench.sql(aborted)
+    before = await bench.sql(aborted)
     lane = bench.lane()
     connection_id = await lane.run(_inserting_with_its_connection_id, budget_s=BUDGET_S)
     await lane.close()
     await bench.gone(connection_id)
-    assert bench.sql(aborted) == before
+    assert await bench.sql(aborted) == before
 
 
 async def _inserting_with_its_connection_id(transaction: Transaction) -> int:
@@ -197,7 +198,7 @@ async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(bench:
     assert (working.value.errno, working.value.kind) == (2013, Kind.RECONNECT)
     assert (opening.value.errno, opening.value.kind, opening.value.stage) == (2003, Kind.RECONNECT, Stage.OPENING)
     await lane.run(inserting("d"), budget_s=BUDGET_S)
-    assert bench.ids() == ["confirmed", "d"]
+    assert await bench.ids() == ["confirmed", "d"]
 
 
 async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: LaneBench) -> None:
@@ -215,7 +216,7 @@ async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: Lane
     assert caught.value.errno == 1205
     assert lane.last_outcome is Outcome.UNCONFIRMED
     await bench.gone(caught.value.connection_id)
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -> None:
@@ -229,8 +230,8 @@ async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -
 
         task = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
         waiting = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state LIKE 'Waiting for commit lock'"
-        await until(lambda: bool(ids) and bool(bench.sql(waiting, ids[0])))
-        bench.kill(ids[0])
+        await eventually(lambda: bench.sql(waiting, ids[0]), lambda rows: bool(ids) and bool(rows))
+        await bench.kill(ids[0])
         with pytest.raises(CommitUnconfirmed) as caught:
             await settled(task)
         cursor.execute("UNLOCK TABLES")
@@ -251,7 +252,7 @@ async def test_a_server_that_stops_taking_writes_is_left_for_the_next_host(
             await lane.run(inserting("refused"), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind, caught.value.stage) == (1290, Kind.RECONNECT, Stage.WORKING)
         await lane.run(inserting("after"), budget_s=BUDGET_S)
-        assert bench.ids() == ["before"]
+        assert await bench.ids() == ["before"]
         with admin_cursor(other.admin) as cursor:
             cursor.execute(f"SELECT id FROM `{bench.dsn.database}`.t")
             assert cursor.fetchall() == (("after",),)
@@ -275,7 +276,7 @@ async def test_reads_follow_the_writes_to_the_next_host(
             _stop_writes(settings)
             await pool.run_again(inserting("a"), budget_s=BUDGET_S)
             assert await pool.read(rows, budget_s=BUDGET_S) == 1
-        assert bench.ids() == []
+        assert await bench.ids() == []
         _drop(bench.dsn, other)
 
 
@@ -291,7 +292,7 @@ async def test_a_server_that_confirms_no_commit_is_left_for_another_primary(
                 with pytest.raises(CommitUnconfirmed):
                     await pool.run(inserting("a"), budget_s=BUDGET_S)
                 await pool.run_again(inserting("b"), budget_s=BUDGET_S)
-                assert bench.ids() == []
+                assert await bench.ids() == []
         _drop(bench.dsn, other)
 
 
@@ -374,7 +375,7 @@ async def test_a_statement_larger_than_the_server_takes_is_a_matter_of_the_serve
     assert (caught.value.errno, caught.value.kind) == (1153, Kind.CONFIGURATION)
     assert lane.tally.dropped == 1
     await lane.run(inserting("b"), budget_s=BUDGET_S)
-    assert bench.ids() == ["b"]
+    assert await bench.ids() == ["b"]
 
 
 async def test_each_setting_that_matters_is_read_from_the_server(
@@ -403,4 +404,4 @@ async def test_a_servers_own_sql_mode_changes_nothing_in_a_lane(
         await lane.run(inserting("x" * 65), budget_s=BUDGET_S)
     assert caught.value.errno == 1406, "strict: not cut to 64 and stored"
     await lane.run(inserting('"quoted"'), budget_s=BUDGET_S)
-    assert bench.ids() == ['"quoted"']
+    assert await bench.ids() == ['"quoted"']

@@ -11,6 +11,7 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.protocol.limits import Limits
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.inbox.outcome import Applied
+from tests.support.database.admin import named_rows
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import running_node
 from tests.support.receiver.bench import Bench, bench
@@ -20,7 +21,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -68,11 +68,11 @@ async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_i
     with pytest.raises(NotCommitted) as caught:
         await store.apply(event)
     assert (caught.value.errno, caught.value.kind) == (1153, Kind.CONFIGURATION)
-    assert receiver.inbox() == receiver.views() == []
+    assert await receiver.inbox() == await receiver.views() == []
 
     set_limit(own_mysql, before)
     assert await store.apply(event) == Applied(applied=True, duplicate=False)
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_is_restored(
@@ -86,7 +86,7 @@ async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_
     subscription_id = await subscribe(api)
     assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/pause", json={})).status_code == 200
     tasks = [await cancelled_task(api) for _ in range(COUNT)]
-    platform_rows(
+    await named_rows(
         platform_dsn,
         "UPDATE events JOIN deliveries USING (event_id) SET event = REPLACE(event, '{', CONCAT('{\"note\":\"',"
         " REPEAT('x', %s), '\",')) WHERE subscription_id = %s",
@@ -106,10 +106,10 @@ async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_
             (line, *_) = await process.logged(outcome("unavailable"))
             assert (line["kind"], line["paused"], line["errno"]) == ("configuration", True, 1153)
             # Nothing is taken a second time before the limit is what it must be.
-            rows = deliveries(platform_dsn, subscription_id)
+            rows = await deliveries(platform_dsn, subscription_id)
             assert {row["attempts"] for row in rows} <= {0, 1}
             assert "ACKED" not in {row["state"] for row in rows}
-            assert receiver.inbox() == []
+            assert await receiver.inbox() == []
 
             set_limit(own_mysql, before)
             await process.logged(message("database available again"), within_s=60)
@@ -119,6 +119,6 @@ async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
     assert [line for line in process.log if outcome("invalid")(line)] == []
-    assert {row["attempts"] for row in deliveries(platform_dsn, subscription_id)} <= {1, 2}
-    assert {view["task_id"] for view in receiver.views()} == set(tasks)
-    assert {view["applied_events"] for view in receiver.views()} == {1}
+    assert {row["attempts"] for row in await deliveries(platform_dsn, subscription_id)} <= {1, 2}
+    assert {view["task_id"] for view in await receiver.views()} == set(tasks)
+    assert {view["applied_events"] for view in await receiver.views()} == {1}

@@ -79,7 +79,7 @@ async def test_a_flush_that_fails_at_commit_ends_the_server_and_leaves_the_commi
         await asyncio.to_thread(control.stop)  # it is about to end by itself
     await asyncio.to_thread(control.start)
     assert await decided(store, an_event(2, version=2)) == then
-    assert receiver.view()["applied_events"] == 2
+    assert (await receiver.view())["applied_events"] == 2
 
 
 async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_once_there_is_room(
@@ -92,7 +92,7 @@ async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_
             await store.apply(large)
         await disk.held()
         assert (raised.value.errno, raised.value.kind) == (1114, Kind.BACK_OFF)
-        assert receiver.inbox() == receiver.views() == []
+        assert await receiver.inbox() == await receiver.views() == []
     assert await store.apply(large) == FIRST
 
 
@@ -102,12 +102,12 @@ async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(disk
         with pytest.raises(CommitUnconfirmed):
             await store.apply(an_event(1))
         await disk.held()
-        assert receiver.inbox() == []  # this proves nothing
+        assert await receiver.inbox() == []  # this proves nothing
         with pytest.raises(NotCommitted) as raised:
             await store.apply(an_event(1))
         assert raised.value.errno == 1205
     assert await decided(store, an_event(1)) == DUPLICATE
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_a_server_that_hangs_ends_no_call_late_and_has_committed_when_it_wakes(
@@ -126,7 +126,7 @@ async def test_a_server_that_hangs_ends_no_call_late_and_has_committed_when_it_w
     finally:
         control.resume()
     assert await decided(store, an_event(1)) == DUPLICATE
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.parametrize(("way", "times"), [("kill", 5), ("stop", 1)], ids=["killed five times", "restarted"])
@@ -156,5 +156,5 @@ async def test_a_server_that_ends_under_load_loses_nothing_and_doubles_nothing(
         await asyncio.to_thread(control.start)
     over = True
     counts = await asyncio.gather(*working)
-    assert sorted(confirmed) == [row["event_id"] for row in receiver.inbox()]
-    assert [view["applied_events"] for view in receiver.views()] == counts
+    assert sorted(confirmed) == [row["event_id"] for row in await receiver.inbox()]
+    assert [view["applied_events"] for view in await receiver.views()] == counts

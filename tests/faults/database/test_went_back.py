@@ -30,7 +30,7 @@ from tests.support.receiver.process import (
     receiver_variables,
     subscribe,
 )
-from tests.support.receiver.process import platform_rows as sql
+from tests.support.receiver.process import named_rows as sql
 
 HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
 BACK = message("missing events are back")
@@ -75,7 +75,7 @@ def orders(dsn):
 
 async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(receiver, variables, results, platform_dsn):
     dsn, variables = receiver.dsns.admin, variables | HANDLER
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     async with hasty(variables):
         early = await results(2)
         last_night = dump(dsn)
@@ -115,9 +115,9 @@ async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(re
             restoring.execute("LOCK TABLES zones WRITE")
             restore(dsn, earlier)
             await process.logged(message("replay waits for a restore"), count=2)
-            assert len(receiver.inbox()) == 1
+            assert len(await receiver.inbox()) == 1
         await process.logged(BACK)
-    assert [view["applied_events"] for view in receiver.views()] == [1, 1, 1]
+    assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("max_open", [0, 10])
@@ -129,8 +129,8 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
     dsn, subscription_id = receiver.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
     async with hasty(variables):
         await results(5)
-    ids = [row["event_id"] for row in deliveries(platform_dsn, subscription_id)]
-    receiver.sql("DELETE FROM receiver_state")
+    ids = [row["event_id"] for row in await deliveries(platform_dsn, subscription_id)]
+    await receiver.sql("DELETE FROM receiver_state")
     whole = {"receiver_inbox": dump(dsn)["receiver_inbox"]}
     scope = {"consumer_name": "task-result-view", "queue_id": api.queue_id}
 
@@ -143,19 +143,19 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
         try:
             # A delivery stays open while the checkpoint passes, and is acknowledged and lost later.
             change(ids[1], "state = 'EXPIRED'")
-            receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", ids[1])
+            await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", ids[1])
             assert await check.missing(advance=True) == []
             change(ids[1], "state = 'ACKED'")
             assert await check.missing(advance=True) == await check.missing() == [ids[1]]
             restore(dsn, whole)
             assert await check.missing(advance=True) == []
 
-            (row,) = receiver.sql("SELECT value FROM receiver_state")
+            (row,) = await receiver.sql("SELECT value FROM receiver_state")
             path, kept = f"/v1/subscriptions/{subscription_id}/acknowledged", json.loads(row["value"])["checkpoint"]
             assert (await api.http.post(path, json=kept)).json()["event_ids"] == []
 
             # The inbox goes back without the checkpoint. Pruned, the same rows are no loss.
-            receiver.sql("DELETE FROM receiver_inbox")
+            await receiver.sql("DELETE FROM receiver_inbox")
             assert sorted(await check.missing()) == sorted(ids[:2])
             await lane.run(lambda tx: note_pruned(tx, scope, datetime.now(UTC)), budget_s=30)
             assert await check.missing(advance=True) == []

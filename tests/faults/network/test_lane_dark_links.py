@@ -197,7 +197,7 @@ async def test_with_more_to_send_than_the_link_takes(bench: LaneBench) -> None:
 
 async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -> None:
     """The server cannot see that the client is gone; the session's own short wait_timeout ends it."""
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
         times = replace(SHORT_STATEMENT, wait_timeout_s=1, idle_s=0.5)
         vanishing = bench.lane(times, dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
@@ -213,7 +213,7 @@ async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -
         waiting = bench.lane(replace(DEFAULT_TIMES, row_lock_s=10, statement_s=12.0))
         await waiting.run(lambda tx: tx.execute(BUMP, {"id": "hot"}), budget_s=PATIENCE_S)
         proxy.heal()
-    assert bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
 
 
 @pytest.mark.parametrize("end", [End.FIN, End.RST, End.SILENCE])
@@ -230,6 +230,6 @@ async def test_a_cut_between_statements_is_not_committed(bench: LaneBench, after
         if end is not End.SILENCE:
             assert entry.thread_id is not None
             await bench.gone(entry.thread_id)
-        assert bench.ids() == []
+        assert await bench.ids() == []
         await lane.run(inserting("d", "e", "f"), budget_s=BUDGET_S)
-        assert bench.ids() == ["d", "e", "f"]
+        assert await bench.ids() == ["d", "e", "f"]

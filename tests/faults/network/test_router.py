@@ -66,7 +66,7 @@ async def run_tasks(api: Api, variables: dict[str, str]) -> None:
 async def test_the_demo_passes_and_every_task_reaches_the_users_table(
     receiver: Bench, platform: DSN, mode: str, tmp_path: Path
 ) -> None:
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     async with router(platform.hosts[0], mode, tmp_path) as routed:
         await asyncio.to_thread(migrate, routed(platform))
         credentials = await fresh_credentials(routed(platform))
@@ -88,7 +88,7 @@ async def test_the_demo_passes_and_every_task_reaches_the_users_table(
             checks = await ran("doctor", "verify", variables=variables)
     assert [check.code for check in checks] == [0, 0], checks
     assert [row["attempts"] for row in rows] == [1] * TASKS
-    assert receiver.sql("SELECT state, results FROM orders") == [{"state": "SUCCEEDED", "results": 1}] * TASKS
+    assert await receiver.sql("SELECT state, results FROM orders") == [{"state": "SUCCEEDED", "results": 1}] * TASKS
 
 
 @every_mode
@@ -107,7 +107,7 @@ async def test_a_commit_that_is_lost_behind_the_router_is_settled(
             await store.apply(an_event(1))
         proxy.require_fired()
         assert await store.apply(an_event(1)) == Applied(applied=True, duplicate=committed)
-    assert (len(receiver.inbox()), receiver.view()["applied_events"]) == (1, 1)
+    assert (len(await receiver.inbox()), (await receiver.view())["applied_events"]) == (1, 1)
 
 
 async def test_lanes_that_share_a_session_keep_their_own_settings(bench: LaneBench, tmp_path: Path) -> None:
@@ -141,4 +141,4 @@ async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
                 await pool.run(inserting("c"), budget_s=2)
             assert pool.stalled
         await pool.run(inserting("d"), budget_s=PATIENCE_S)
-        assert bench.ids() == ["a", "b", "d"]
+        assert await bench.ids() == ["a", "b", "d"]

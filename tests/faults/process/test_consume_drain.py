@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from receiver.consume import TRANSACTIONS
+from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -15,7 +16,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -60,15 +60,15 @@ async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
             (gates / event_id).touch()
         assert await process.ended(10) == (0, "")
     assert len(await process.logged(message("at the gate"))) == HANDLERS
-    committed = set(receiver.applied_flags())
+    committed = set(await receiver.applied_flags())
     assert committed == set(at_gate[:2])
-    rows = deliveries(platform_dsn, subscription_id)
+    rows = await deliveries(platform_dsn, subscription_id)
     assert {row["event_id"] for row in rows if row["state"] == "ACKED"} == committed
     attempts = {row["event_id"]: row["attempts"] for row in rows}
     assert [attempts[event_id] for event_id in at_gate] == [1] * HANDLERS
     waiting = [row for row in rows if row["event_id"] not in at_gate]
     assert [(row["state"], row["attempts"]) for row in waiting] == [("PENDING", 0)] * WAITING
-    assert platform_rows(
+    assert await named_rows(
         platform_dsn, "SELECT enabled FROM subscriptions WHERE subscription_id = %s", subscription_id
     ) == [{"enabled": 1}]
     assert len(await process.logged(outcome("applied"))) == 2
@@ -91,5 +91,5 @@ async def test_a_second_signal_ends_the_receiver_at_once_with_1(
         process.send(signal.SIGINT)
         code, out = await process.ended(6)
     assert (code, out) == (1, "")
-    assert receiver.inbox() == []
-    assert [row["state"] for row in deliveries(platform_dsn, subscription_id)] == ["LEASED"]
+    assert await receiver.inbox() == []
+    assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED"]

@@ -49,9 +49,9 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
         assert max(line["grouped"] for line in held) > 1, "some shared a transaction"
         # Committed on one side, leased and not acknowledged on the other, as both databases say.
         events = {line["event_id"] for line in held}
-        assert receiver.applied_flags().keys() == events
-        before = receiver.views()
-        leased = deliveries(platform_dsn, subscription_id)
+        assert (await receiver.applied_flags()).keys() == events
+        before = await receiver.views()
+        leased = await deliveries(platform_dsn, subscription_id)
         assert {row["event_id"] for row in leased} == events
         assert {(row["state"], row["attempts"]) for row in leased} == {("LEASED", 1)}
         assert {row["lease_until"] - row["updated_at"] for row in leased} == {timedelta(seconds=30)}
@@ -72,7 +72,7 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
         assert (second["delivery_id"], second["attempts"]) == (first["delivery_id"], 2)
         # Nobody shortened the real lease.
         assert second["acked_at"] >= first["lease_until"]
-    assert receiver.views() == before
+    assert await receiver.views() == before
     assert [view["applied_events"] for view in before] == [1] * EVENTS
 
 
@@ -121,8 +121,8 @@ async def test_a_receiver_killed_inside_its_transaction_leaves_the_event_to_the_
         async with ReceiverProcess("consume", variables=variables) as successor:
             await successor.logged(outcome(then))
             await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
-    assert len(receiver.inbox()) == 1
-    assert receiver.view()["applied_events"] == 1
+    assert len(await receiver.inbox()) == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def end(process: ReceiverProcess) -> None:

@@ -51,4 +51,4 @@ async def test_only_the_event_that_kills_the_receiver_expires(
     assert ended.keys() == set(others)
     # Two attempts were lost together with the deadly event, and the third one was successful.
     assert set(ended.values()) == {("ACKED", 3)}
-    assert len(receiver.applied_flags()) == EVENTS - 1
+    assert len(await receiver.applied_flags()) == EVENTS - 1

@@ -15,15 +15,9 @@ from orbit.protocol.json.values import format_time
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.records.migrate import migrate
 from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
-from tests.support.receiver.process import (
-    ReceiverProcess,
-    outcome,
-    platform_rows,
-    receiver_variables,
-    subscribe,
-    until_deliveries,
-)
+from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe, until_deliveries
 from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
 if TYPE_CHECKING:
@@ -82,7 +76,7 @@ async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, mysql:
         )
         stack.push_async_callback(worker.wait)
         stack.callback(worker.kill)
-        receiver.sql("CREATE TABLE ticks (task_key VARCHAR(128) NOT NULL)")
+        await receiver.sql("CREATE TABLE ticks (task_key VARCHAR(128) NOT NULL)")
         variables |= {"RECEIVER_HANDLER": f"{__name__}:on_result"}
         consumer = await stack.enter_async_context(ReceiverProcess("consume", variables=variables))
         await consumer.logged(outcome("applied"))
@@ -98,7 +92,7 @@ async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, mysql:
         )
 
     expected = [f"tick@{format_time(first + number * SECOND)}" for number in range(count)]
-    assert sorted(row["operation_key"] for row in platform_rows(dsn, "SELECT operation_key FROM tasks")) == expected
-    stored = platform_rows(receiver.dsns.run, "SELECT event FROM receiver_inbox WHERE queue_id = %s", api.queue_id)
+    assert sorted(row["operation_key"] for row in await named_rows(dsn, "SELECT operation_key FROM tasks")) == expected
+    stored = await named_rows(receiver.dsns.run, "SELECT event FROM receiver_inbox WHERE queue_id = %s", api.queue_id)
     assert sorted(Event.parse(row["event"].encode()).key or "" for row in stored) == expected
-    assert sorted(row["task_key"] for row in receiver.sql("SELECT task_key FROM ticks")) == expected
+    assert sorted(row["task_key"] for row in await receiver.sql("SELECT task_key FROM ticks")) == expected

@@ -174,7 +174,7 @@ async def test_a_zombies_report_is_evidence_and_the_other_workers_counts(
             await consuming.logged(outcome("applied"))
             consuming.send(signal.SIGTERM)
             assert await consuming.ended() == (0, "")
-        view = receiver.view()
+        view = await receiver.view()
     assert (view["task_id"], view["state"], view["result"]) == (task_id, "SUCCEEDED", '{"by":"B"}')
     assert view["applied_events"] == 1
     assert [event for (event,) in await rows(place.node, EVENTS, task_id=task_id)] == [

@@ -93,7 +93,7 @@ async def commit_held(subject: Subject) -> None:
     await cancelled_task(subject.api)
     await armed.wait(DEADLINE_S)
     async with asyncio.timeout(DEADLINE_S):
-        while not subject.look().acknowledged - subject.snapshots[0].acknowledged and not subject.bench.waiting():
+        while not subject.look().acknowledged - subject.snapshots[0].acknowledged and not await subject.bench.waiting():
             await asyncio.sleep(0.05)
     release.set()
     await armed.wait_finished(DEADLINE_S)
@@ -115,7 +115,7 @@ async def deadlock(subject: Subject) -> None:
         await subject.bench.until_waiting(1)
         [event_id] = [
             row["event_id"]
-            for row in deliveries(subject.platform, subject.subscription_id)
+            for row in await deliveries(subject.platform, subject.subscription_id)
             if row["task_id"] == task_id
         ]
         await asyncio.to_thread(
@@ -128,7 +128,7 @@ async def commit_lost_in_silence(subject: Subject) -> None:
     """The COMMIT never arrives, and nobody says so. Then the server ends the session."""
     armed = subject.proxy.arm(CutBeforeCommit(End.SILENCE))
     await cancelled_task(subject.api)
-    subject.bench.sql("KILL %s", (await armed.wait(DEADLINE_S)).thread_id)
+    await subject.bench.sql("KILL %s", (await armed.wait(DEADLINE_S)).thread_id)
 
 
 async def connection_lost_before_commit(subject: Subject) -> None:
@@ -156,10 +156,10 @@ async def similar_name(subject: Subject) -> None:
 async def refused_once(subject: Subject) -> None:
     """The user's own table refuses the event's first delivery."""
     task_id = await subject.submit()
-    subject.bench.sql("INSERT INTO orders VALUES (%s, '', 2147483647)", task_id)
+    await subject.bench.sql("INSERT INTO orders VALUES (%s, '', 2147483647)", task_id)
     await subject.api.cancel(task_id)
     await subject.process.logged(message("event invalid"))
-    subject.bench.sql("DELETE FROM orders WHERE task_id = %s", task_id)
+    await subject.bench.sql("DELETE FROM orders WHERE task_id = %s", task_id)
     await end_leases(subject.platform, subject.subscription_id)
 
 
@@ -182,7 +182,7 @@ async def start(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> Callable[[str], Any]:
     """Run one of the receivers."""
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     subscription_id = await subscribe(api, event_types=[EventType.CANCELLED.value])
 
     @asynccontextmanager
@@ -208,7 +208,7 @@ async def test_a_common_mistake_is_found_by_its_invariant(
 ) -> None:
     scenario, invariant = MISTAKES[name]
     if name == "unchecked-tables":
-        receiver.sql("ALTER TABLE receiver_inbox CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_ai_ci")
+        await receiver.sql("ALTER TABLE receiver_inbox CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_ai_ci")
     async with start(name) as subject:
         await scenario(subject)
         await subject.rest()

@@ -15,6 +15,7 @@ import pytest
 from orbit.sandbox import PLATFORM_PRIVILEGES, mysql_server
 from orbit.server.records.migrate import migrate
 from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
 from tests.support.processes.prometheus import Prometheus, prometheus
@@ -26,7 +27,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
 )
@@ -101,13 +101,13 @@ async def test_a_refused_event_an_expired_delivery_and_dead_processes(tmp_path: 
         subscription = f"/v1/subscriptions/{system.variables['ORBIT_SUBSCRIPTION_ID']}"
         assert (await system.api.http.post(f"{subscription}/pause")).status_code == 200
         await cancelled_task(system.api)
-        refused = deliveries(system.platform, system.variables["ORBIT_SUBSCRIPTION_ID"])[-1]
-        system.tables.sql(
+        refused = (await deliveries(system.platform, system.variables["ORBIT_SUBSCRIPTION_ID"]))[-1]
+        await system.tables.sql(
             "INSERT INTO receiver_inbox SELECT consumer_name, queue_id, %s, event, event_sha256, applied, accepted_at"
             " FROM receiver_inbox LIMIT 1",
             refused["event_id"],
         )
-        platform_rows(system.platform, "UPDATE deliveries SET attempt_budget = 1 WHERE state = 'PENDING'")
+        await named_rows(system.platform, "UPDATE deliveries SET attempt_budget = 1 WHERE state = 'PENDING'")
         assert (await system.api.http.post(f"{subscription}/resume")).status_code == 200
         await system.receiver.logged(outcome("event_conflict"))
         said = await system.until_firing("ReceiverRefusesEvents", "ReceiverGivesUpEvents")
@@ -115,7 +115,7 @@ async def test_a_refused_event_an_expired_delivery_and_dead_processes(tmp_path: 
         said = await system.until_firing("ReceiverQuarantineOpen", "OrbitDeliveriesExpired")
         assert said["ReceiverQuarantineOpen"] == "Refused events wait for a person: 1."
 
-        system.tables.sql("DELETE FROM receiver_inbox WHERE event_id = %s", refused["event_id"])
+        await system.tables.sql("DELETE FROM receiver_inbox WHERE event_id = %s", refused["event_id"])
         stored, granted = await ran(
             f"quarantine retry {refused['delivery_id']}",
             f"quarantine grant {refused['delivery_id']} --attempts 5",

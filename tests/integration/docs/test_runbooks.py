@@ -7,10 +7,11 @@ import pytest
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.services.schedules.fire import fire_due
 from tests.support.contract.pages import Page
-from tests.support.platform.deliveries import fresh_platform
+from tests.support.database.admin import named_rows
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import running_node
 from tests.support.receiver.bench import NAME
-from tests.support.receiver.process import cancelled_task, platform_rows
+from tests.support.receiver.process import cancelled_task
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id
 
 
@@ -36,10 +37,10 @@ def statements(page, beginning, **values):
     return found
 
 
-def rows(receiver, *, mine):
+async def rows(receiver, *, mine):
     return [
         [row for row in table if ((row["consumer_name"], row["queue_id"]) == (NAME, QUEUE)) == mine]
-        for table in (receiver.inbox(), receiver.views())
+        for table in (await receiver.inbox(), await receiver.views())
     ]
 
 
@@ -49,19 +50,19 @@ async def test_a_repair_leaves_other_receivers_alone(receiver, verb, events, vie
         store = receiver.store(consumer_name=name, queue_id=queue)
         await store.apply(an_event(1, queue_id=queue))
         await store.apply(an_event(2, queue_id=queue, task_id="d" * 32))
-    others = rows(receiver, mine=False)
+    others = await rows(receiver, mine=False)
     assert [len(table) for table in others] == [4, 4]
 
     ids = {"RECORDED_EVENT_ID": an_id(1), "EVENT_ID_IN_TEXT": an_id(3), "TASK_ID": TASK}
     for statement in statements("stored-events.md", verb, RECEIVER_NAME=NAME, QUEUE_ID=QUEUE, **ids):
-        receiver.sql(statement)
+        await receiver.sql(statement)
 
-    assert rows(receiver, mine=False) == others
-    inbox, left = rows(receiver, mine=True)
+    assert await rows(receiver, mine=False) == others
+    inbox, left = await rows(receiver, mine=True)
     assert ([row["event_id"] for row in inbox], len(left)) == ([an_id(number) for number in events], views)
     # The id is free again, so the event that conflicted can be stored.
     await receiver.store().apply(an_event(1, task_id="f" * 32))
-    assert rows(receiver, mine=True)[1][-1]["last_event_id"] == an_id(1)
+    assert (await rows(receiver, mine=True))[1][-1]["last_event_id"] == an_id(1)
 
 
 async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_paused(api, platform_dsn):
@@ -69,11 +70,11 @@ async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_pau
     waiting = (await api.submit()).json()["task"]["task_id"]
 
     for statement in statements("production.md", "UPDATE"):
-        platform_rows(platform_dsn, statement)
+        await named_rows(platform_dsn, statement)
 
     assert int((await api.cancel(waiting)).json()["version"]) > 1_000_000
     assert (await api.cancel(ended)).json()["version"] == "2"
-    assert platform_rows(platform_dsn, "SELECT DISTINCT paused FROM queues") == [{"paused": 1}]
+    assert await named_rows(platform_dsn, "SELECT DISTINCT paused FROM queues") == [{"paused": 1}]
 
 
 async def test_after_a_restore_no_occurrence_comes_again(node, api, platform_dsn):
@@ -95,13 +96,13 @@ async def test_after_a_restore_no_occurrence_comes_again(node, api, platform_dsn
                 noted = [name for name, *_ in cursor.fetchall()]
         cursor.execute("COMMIT")
     await fire_due(node.platform)
-    assert platform_rows(platform_dsn, "SELECT operation_key FROM tasks") == []
+    assert await named_rows(platform_dsn, "SELECT operation_key FROM tasks") == []
 
     assert noted == ["report"]
     await api.http.post("/v1/schedules/report/resume")
     resumed = (await api.http.get("/v1/schedules/report")).json()
     assert (resumed["next_times"], resumed.get("last_error")) == (planned, None)
-    assert platform_rows(platform_dsn, "SELECT DISTINCT catch_up_until FROM schedules") == [{"catch_up_until": None}]
+    assert await named_rows(platform_dsn, "SELECT DISTINCT catch_up_until FROM schedules") == [{"catch_up_until": None}]
 
 
 @pytest.mark.parametrize(("changed", "outcome"), [(1, "stale"), (2, "duplicate")])
@@ -109,12 +110,12 @@ async def test_a_changed_event_is_replaced_without_being_applied_again(receiver,
     events = {number: an_event(number, version=number) for number in (1, 2)}
     for event in events.values():
         await receiver.store().apply(event)
-    views = receiver.views()
+    views = await receiver.views()
 
     ids = {"RECEIVER_NAME": NAME, "QUEUE_ID": QUEUE, "CHANGED_EVENT_ID": an_id(changed)}
     for statement in statements("stored-events.md", "DELETE", **ids):
-        receiver.sql(statement)
+        await receiver.sql(statement)
 
-    assert len(receiver.inbox()) == 1
+    assert len(await receiver.inbox()) == 1
     assert (await receiver.store().apply(events[changed])).outcome.value == outcome
-    assert (len(receiver.inbox()), receiver.views()) == (2, views)
+    assert (len(await receiver.inbox()), await receiver.views()) == (2, views)

@@ -43,9 +43,9 @@ async def test_the_demo_pays_every_order_and_the_migration_fits_the_models(varia
     out, _ = await process.communicate()
     assert process.returncode == 0
     assert b"webhooks=6 idempotency_keys=3" in out
-    assert receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}] * 3
-    assert len(receiver.views()) == 3
-    assert receiver.sql("SELECT * FROM outbox") == []
+    assert await receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}] * 3
+    assert len(await receiver.views()) == 3
+    assert await receiver.sql("SELECT * FROM outbox") == []
 
 
 async def test_a_task_survives_a_refusal_and_a_crash_and_is_created_once(variables, sessions, receiver):
@@ -57,13 +57,13 @@ async def test_a_task_survives_a_refusal_and_a_crash_and_is_created_once(variabl
     ):
         async with sessions.begin() as session:
             assert await send_next(session, refused, None, "")
-        assert receiver.sql("SELECT failures FROM outbox") == [{"failures": 1}]
-        receiver.sql("UPDATE outbox SET due_at = UTC_TIMESTAMP()")
+        assert await receiver.sql("SELECT failures FROM outbox") == [{"failures": 1}]
+        await receiver.sql("UPDATE outbox SET due_at = UTC_TIMESTAMP()")
         for begin, left in ((sessions, 1), (sessions.begin, 0)):  # the first never commits
             async with begin() as session:
                 assert await send_next(session, orbit, None, "")
             assert len((await orbit.list_tasks(TaskState.WAITING)).tasks) == 1
-            assert len(receiver.sql("SELECT * FROM outbox")) == left
+            assert len(await receiver.sql("SELECT * FROM outbox")) == left
 
 
 @pytest.mark.parametrize(
@@ -80,5 +80,5 @@ async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(
         (make_event(state="FAILED", key="order-1", task_id=first.task_id, task_version=2), "SUCCEEDED"),
     ):
         await apply(handler, event, dsn=receiver.dsns.run.render())
-        assert receiver.sql("SELECT state FROM orders") == [{"state": state}]
-    assert receiver.sql("SELECT `key` FROM outbox") == webhooks
+        assert await receiver.sql("SELECT state FROM orders") == [{"state": state}]
+    assert await receiver.sql("SELECT `key` FROM outbox") == webhooks

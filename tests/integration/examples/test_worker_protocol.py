@@ -68,7 +68,7 @@ async def test_its_result_reaches_the_view_of_a_running_receiver(
             await process.logged(outcome("applied"))
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-        view = receiver.view()
+        view = await receiver.view()
         assert (view["task_id"], view["state"]) == (line[1], "SUCCEEDED")
         assert (view["result"], view["applied_events"]) == ('{"text":"HELLO ORBIT"}', 1)
         # Submitted, leased, started, succeeded: four versions.

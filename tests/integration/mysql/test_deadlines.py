@@ -67,7 +67,7 @@ async def test_commit_is_not_started_when_the_budget_is_spent(bench: LaneBench) 
     with pytest.raises(NotCommitted, match="the budget was spent") as caught:
         await lane.run(work, budget_s=1.0)
     assert caught.value.kind is Kind.RETRY
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_timeout_of_the_works_own_is_a_verdict(bench: LaneBench) -> None:
@@ -80,14 +80,14 @@ async def test_a_timeout_of_the_works_own_is_a_verdict(bench: LaneBench) -> None
 
     with pytest.raises(TimeoutError):
         await lane.run(work, budget_s=BUDGET_S)
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 @pytest.mark.parametrize("limit", ["statement_s", "budget"])
 async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, limit: str) -> None:
     holder, gate = bench.lane(), Gate()
     lane = bench.lane(replace(DEFAULT_TIMES, statement_s=1.0) if limit == "statement_s" else DEFAULT_TIMES)
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "mine"})
@@ -103,7 +103,7 @@ async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, li
     reason = "no answer in time" if limit == "statement_s" else "the budget was spent"
     assert (caught.value.errno, caught.value.kind, caught.value.reason) == (None, Kind.RECONNECT, reason)
     assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
-    assert "mine" not in bench.ids()
+    assert "mine" not in await bench.ids()
 
 
 async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_connection(bench: LaneBench) -> None:
@@ -125,7 +125,7 @@ async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_co
 
 async def test_a_cancellation_inside_a_statement_drops_the_connection(bench: LaneBench) -> None:
     holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -145,14 +145,14 @@ async def test_a_cancellation_inside_a_statement_drops_the_connection(bench: Lan
     gate.open()
     await settled(held)
     await bench.gone(ids[0])
-    assert bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
 
 
 async def test_a_cancellation_that_the_work_swallows_in_a_statement_still_dooms_it(bench: LaneBench) -> None:
     holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -171,4 +171,4 @@ async def test_a_cancellation_that_the_work_swallows_in_a_statement_still_dooms_
     gate.open()
     await settled(held)
     assert caught.value.kind is Kind.RECONNECT
-    assert bench.sql("SELECT v FROM t") == [(1,)]
+    assert await bench.sql("SELECT v FROM t") == [(1,)]

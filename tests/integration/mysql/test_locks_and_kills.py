@@ -23,6 +23,7 @@ from tests.support.database.lanes import (
     settled,
     until,
 )
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -36,7 +37,7 @@ SHORT_LOCKS = replace(DEFAULT_TIMES, row_lock_s=1)
 
 async def test_a_lock_wait_timeout_undoes_the_whole_transaction(bench: LaneBench) -> None:
     holder, lane, gate = bench.lane(), bench.lane(SHORT_LOCKS), Gate()
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "mine"})
@@ -49,13 +50,13 @@ async def test_a_lock_wait_timeout_undoes_the_whole_transaction(bench: LaneBench
     gate.open()
     await settled(held)
     assert (caught.value.errno, caught.value.kind) == (1205, Kind.RETRY)
-    assert bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
     assert lane.tally.dropped == 0
 
 
 async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(bench: LaneBench) -> None:
     lanes = [bench.lane(), bench.lane()]
-    bench.sql("INSERT INTO t (id) VALUES ('x'), ('y')")
+    await bench.sql("INSERT INTO t (id) VALUES ('x'), ('y')")
     both = asyncio.Barrier(2)
     victims: list[tuple[str, int | None]] = []
 
@@ -84,12 +85,12 @@ async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(bench: Lane
     survivor = "y" if victim == "x" else "x"
     failures = [ending for ending in endings if ending is not None]
     assert [str(failure) for failure in failures] == ["NotCommitted errno=1213 kind=retry stage=working"]
-    assert bench.sql("SELECT id, v FROM t ORDER BY id") == [(f"by-{survivor}", 0), ("x", 1), ("y", 1)]
+    assert await bench.sql("SELECT id, v FROM t ORDER BY id") == [(f"by-{survivor}", 0), ("x", 1), ("y", 1)]
 
 
 async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench: LaneBench) -> None:
     holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -102,7 +103,7 @@ async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench:
     waiting = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
     await until(lambda: bool(ids))
     await bench.waits_for_lock(ids[0])
-    bench.kill(ids[0], what="QUERY")
+    await bench.kill(ids[0], what="QUERY")
     with pytest.raises(NotCommitted) as caught:
         await settled(waiting)
     gate.open()
@@ -110,7 +111,7 @@ async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench:
     assert (caught.value.errno, caught.value.kind) == (1317, Kind.RETRY)
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] == ids[1]
-    assert bench.sql("SELECT id, v FROM t ORDER BY id") == [("hot", 2), ("mine", 0)]
+    assert await bench.sql("SELECT id, v FROM t ORDER BY id") == [("hot", 2), ("mine", 0)]
 
 
 async def test_a_connection_killed_between_statements_is_replaced_for_the_next_transaction(bench: LaneBench) -> None:
@@ -121,17 +122,17 @@ async def test_a_connection_killed_between_statements_is_replaced_for_the_next_t
         ids.append(transaction.connection_id)
         await transaction.execute(INSERT, {"id": "a"})
         if len(ids) == 1:
-            bench.kill(ids[0])
+            await bench.kill(ids[0])
             await bench.gone(ids[0])
         await transaction.execute(INSERT, {"id": "b"})
 
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (2013, Kind.RECONNECT, Stage.WORKING)
-    assert bench.ids() == []
+    assert await bench.ids() == []
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
-    assert bench.ids() == ["a", "b"]
+    assert await bench.ids() == ["a", "b"]
     assert lane.tally == Tally(committed=1, not_committed=1, opened=2, dropped=1)
 
 
@@ -142,14 +143,14 @@ async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(bench: Lane
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
         if ended_by == "KILL":
-            bench.kill(transaction.connection_id)
+            await bench.kill(transaction.connection_id)
         await until(lambda: lane._connection is not None and lane._connection.lost)
 
     with pytest.raises(NotCommitted, match="the connection was lost before COMMIT") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.RECONNECT)
     assert lane.last_outcome is Outcome.NOT_COMMITTED
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_connection_that_died_while_idle_costs_nothing(bench: LaneBench) -> None:
@@ -161,11 +162,11 @@ async def test_a_connection_that_died_while_idle_costs_nothing(bench: LaneBench)
         await transaction.execute(INSERT, {"id": str(len(ids))})
 
     await lane.run(work, budget_s=BUDGET_S)
-    bench.kill(ids[0])
+    await bench.kill(ids[0])
     await until(lambda: lane._connection is not None and lane._connection.lost)
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
-    assert bench.ids() == ["1", "2"]
+    assert await bench.ids() == ["1", "2"]
 
 
 async def test_a_connection_idle_for_too_long_is_replaced_before_the_transaction(bench: LaneBench) -> None:
@@ -198,15 +199,15 @@ async def _connection_id(transaction: Transaction) -> int:
 async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) -> None:
     holder, gate = bench.lane(), Gate()
     lane = bench.lane(replace(DEFAULT_TIMES, metadata_lock_s=1) if ending == "timeout" else DEFAULT_TIMES)
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     held = asyncio.create_task(holder.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
     connection_id = await lane.read(_connection_id, budget_s=BUDGET_S)
     task = asyncio.create_task(lane.define(Statement("ALTER TABLE t ADD COLUMN x INT"), budget_s=BUDGET_S))
     waits = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state = 'Waiting for table metadata lock'"
-    await until(lambda: bool(bench.sql(waits, connection_id)))
+    await eventually(lambda: bench.sql(waits, connection_id))
     if ending == "kill":
-        bench.kill(connection_id)
+        await bench.kill(connection_id)
     if ending == "cancel":
         task.cancel()
     with pytest.raises((CommitUnconfirmed, asyncio.CancelledError)) as caught:

@@ -37,7 +37,7 @@ async def test_ddl_inside_a_transaction_is_found_out_at_once(bench: LaneBench) -
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.DEFECT)
-    assert bench.ids() == ["a"], "MySQL committed it by itself: the reason why this is an error and not a success"
+    assert await bench.ids() == ["a"], "MySQL committed it by itself: the reason why this is an error and not a success"
 
 
 @pytest.mark.parametrize("ddl", [None, "CREATE TABLE u (id INT PRIMARY KEY)", "SET @x = 1", "SELECT 1"])
@@ -53,7 +53,7 @@ async def test_commit_is_not_sent_when_no_transaction_is_open(bench: LaneBench, 
     with pytest.raises(NotCommitted, match="no transaction was open at COMMIT") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.DEFECT
-    assert bench.ids() == ["before"]
+    assert await bench.ids() == ["before"]
 
 
 async def test_no_second_statement_hides_behind_a_semicolon(bench: LaneBench) -> None:
@@ -61,22 +61,22 @@ async def test_no_second_statement_hides_behind_a_semicolon(bench: LaneBench) ->
     with pytest.raises(NotCommitted) as caught:
         await lane.run(lambda tx: tx.execute(Statement("INSERT INTO t (id) VALUES ('a'); COMMIT")), budget_s=BUDGET_S)
     assert caught.value.errno == 1064
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_statement_with_several_results_is_refused(bench: LaneBench) -> None:
     lane = bench.lane()
-    bench.sql("CREATE PROCEDURE p() BEGIN INSERT INTO t (id) VALUES ('a'); SELECT 1; END")
+    await bench.sql("CREATE PROCEDURE p() BEGIN INSERT INTO t (id) VALUES ('a'); SELECT 1; END")
     with pytest.raises(NotCommitted, match="the statement had several results") as caught:
         await lane.run(lambda tx: tx.execute(Statement("CALL p()")), budget_s=BUDGET_S)
     assert caught.value.kind is Kind.DEFECT
     assert lane.tally.dropped == 1
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_procedure_that_commits_is_found_out(bench: LaneBench) -> None:
     lane = bench.lane()
-    bench.sql("CREATE PROCEDURE p() COMMIT")
+    await bench.sql("CREATE PROCEDURE p() COMMIT")
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -96,7 +96,7 @@ async def test_literals_are_not_written_for_a_session_in_another_mode(bench: Lan
     with pytest.raises(NotCommitted, match="the session lost NO_BACKSLASH_ESCAPES") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.DEFECT
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_lane_makes_one_call_at_a_time(bench: LaneBench) -> None:
@@ -145,7 +145,7 @@ async def test_a_transaction_runs_one_statement_at_a_time(bench: LaneBench) -> N
         await first
 
     await lane.run(work, budget_s=BUDGET_S)
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 async def test_a_statement_that_outlives_its_work_is_not_committed(bench: LaneBench) -> None:
@@ -163,7 +163,7 @@ async def test_a_statement_that_outlives_its_work_is_not_committed(bench: LaneBe
     with pytest.raises(StatementFailed):
         await settled(left[0])
     assert lane.tally.dropped == 1
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def _connection_id(transaction: Transaction) -> int:

@@ -68,7 +68,7 @@ async def test_no_more_calls_run_at_once_than_there_are_lanes(pool: LanePool, be
 
     await asyncio.gather(*(pool.run(work, budget_s=BUDGET_S) for _ in range(12)))
     assert most == 2
-    assert len(bench.ids()) == 12
+    assert len(await bench.ids()) == 12
     assert pool.tally == Tally(committed=12, opened=2)
 
 
@@ -156,11 +156,11 @@ async def test_a_cancelled_wait_leaves_its_turn_to_the_next(pool: LanePool, benc
         gate.open()
         await settled(task)
     await settled(patient)
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePool, bench: LaneBench) -> None:
-    bench.sql("INSERT INTO t (id) VALUES ('hot')")
+    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     other, gate, attempts = bench.lane(), Gate(), 0
     held = asyncio.create_task(other.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
@@ -170,7 +170,7 @@ async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePo
         attempts += 1
         await transaction.execute(INSERT, {"id": "a"})
         if attempts == 1:
-            bench.kill(transaction.connection_id)
+            await bench.kill(transaction.connection_id)
         if attempts == 3:
             gate.open()
             await settled(held)
@@ -178,7 +178,7 @@ async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePo
         return attempts
 
     assert await pool.run_again(work, budget_s=PATIENCE_S) == 3
-    assert bench.ids() == ["a", "hot"]
+    assert await bench.ids() == ["a", "hot"]
     assert (pool.tally.not_committed, pool.tally.committed) == (2, 1)
 
 
@@ -203,7 +203,7 @@ async def test_run_again_gives_up_inside_its_budget(pool: LanePool, bench: LaneB
         nonlocal attempts
         attempts += 1
         await transaction.execute(INSERT, {"id": "a"})
-        bench.kill(transaction.connection_id)
+        await bench.kill(transaction.connection_id)
         await transaction.execute(INSERT, {"id": "b"})
 
     async with asyncio.timeout(PATIENCE_S):
@@ -211,7 +211,7 @@ async def test_run_again_gives_up_inside_its_budget(pool: LanePool, bench: LaneB
             await pool.run_again(work, budget_s=0.5)
     assert caught.value.kind in {Kind.RECONNECT, Kind.RETRY}
     assert attempts > 1
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_closed_pool_closes_lanes_as_they_come_back(bench: LaneBench) -> None:
@@ -240,22 +240,22 @@ async def test_a_pool_has_at_least_one_lane(bench: LaneBench) -> None:
 
 
 async def test_a_read_takes_one_round_trip_and_can_write_nothing(pool: LanePool, bench: LaneBench) -> None:
-    def statements() -> int:
-        (row,) = bench.sql("SHOW GLOBAL STATUS LIKE 'Com_rollback'")
+    async def statements() -> int:
+        (row,) = await bench.sql("SHOW GLOBAL STATUS LIKE 'Com_rollback'")
         return int(row[1])
 
     async def look(transaction: Transaction) -> object:
         return await transaction.fetch(COUNT)
 
     await pool.read(look, budget_s=BUDGET_S)
-    before = statements()
+    before = await statements()
     for _ in range(5):
         assert await pool.read(look, budget_s=BUDGET_S) == [(0,)]
     # The server is this test's worker's own, but others' sessions may end on it.
-    assert statements() - before < 5
+    assert await statements() - before < 5
 
     with pytest.raises(NotCommitted) as caught:
         await pool.read(inserting("a"), budget_s=BUDGET_S)
     assert caught.value.errno == 1792
-    assert bench.ids() == []
+    assert await bench.ids() == []
     assert await pool.read(look, budget_s=BUDGET_S) == [(0,)]

@@ -187,7 +187,7 @@ async def test_a_server_that_accepts_and_says_nothing_is_left_in_time(bench: Lan
         assert failure.reason.endswith("no answer in time")
         be_patient(lane)
         await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 @pytest.mark.parametrize("at", ["greeting", "login"])
@@ -212,7 +212,7 @@ async def test_a_cancellation_while_connecting_leaves_nothing_behind(bench: Lane
             await task
         assert lane.last_outcome is Outcome.NOT_COMMITTED
         await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 @asynccontextmanager
@@ -319,7 +319,7 @@ async def test_an_unusable_ca_file_is_named(bench: LaneBench, tmp_path: Path, co
 
 async def test_a_first_login_without_tls_works(bench: LaneBench) -> None:
     """The password's first use makes caching_sha2_password ask for it whole: RSA, by the driver's extra `rsa`."""
-    bench.sql("FLUSH PRIVILEGES")
+    await bench.sql("FLUSH PRIVILEGES")
     await bench.lane().run(inserting("a"), budget_s=BUDGET_S)
 
 
@@ -330,7 +330,7 @@ async def test_a_host_that_does_not_answer_is_passed_over(bench: LaneBench) -> N
         lane = bench.lane(replace(DEFAULT_TIMES, connect_s=60.0), dsn=replace(bench.dsn, hosts=hosts))
         # The silent host may take its share of the budget and no more.
         await lane.run(inserting("a"), budget_s=4.0)
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 async def test_the_host_that_served_last_is_asked_first(bench: LaneBench) -> None:

@@ -21,8 +21,8 @@ from tests.support.database.lanes import (
     inserting,
     proxied_lane,
     settled,
-    until,
 )
+from tests.support.processes.waiting import eventually
 from toxiproxy import CutAfterStatement
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(be
         assert isinstance(caught.value, DatabaseError)
         assert caught.value.errno == errno
         await lane.run(inserting("new"), budget_s=PATIENCE_S)
-    assert bench.ids() == ["known", "locked", "new"]
+    assert await bench.ids() == ["known", "locked", "new"]
 
 
 async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) -> None:
@@ -86,7 +86,7 @@ async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) 
     async with another_session(bench):
         task = asyncio.create_task(lane.run(work, budget_s=LONG_S))
         waiting = "SELECT 1 FROM performance_schema.processlist WHERE state = 'User lock'"
-        await until(lambda: bool(bench.sql(waiting)))
+        await eventually(lambda: bench.sql(waiting))
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await settled(task)
@@ -109,7 +109,7 @@ async def test_a_cut_between_two_answers_commits_nothing(bench: LaneBench) -> No
         with pytest.raises(NotCommitted):
             await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), (BUMP, {"id": "a"})), budget_s=PATIENCE_S)
         proxy.require_fired()
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined_ones(bench: LaneBench) -> None:
@@ -120,4 +120,4 @@ async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined
                 await transaction.run_as_application(b"DO 0; COMMIT")
 
     await bench.lane().read(work, budget_s=PATIENCE_S)
-    assert bench.ids() == []
+    assert await bench.ids() == []

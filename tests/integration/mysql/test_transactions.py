@@ -38,11 +38,11 @@ async def test_run_commits_and_gives_what_the_work_returned(bench: LaneBench) ->
     async def work(transaction: Transaction) -> str:
         done = await transaction.execute(INSERT, {"id": "a"})
         assert done.rowcount == 1
-        assert bench.ids() == []
+        assert await bench.ids() == []
         return "value"
 
     assert await lane.run(work, budget_s=BUDGET_S) == "value"
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
     assert lane.last_outcome is Outcome.COMMITTED
     assert lane.tally == Tally(committed=1, opened=1)
 
@@ -76,7 +76,7 @@ async def test_a_failed_statement_rolls_everything_back_even_if_the_work_swallow
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (1146, Kind.DEFECT, Stage.WORKING)
-    assert bench.ids() == []
+    assert await bench.ids() == []
     assert lane.tally == Tally(not_committed=1, opened=1)
 
 
@@ -93,7 +93,7 @@ async def test_after_a_failed_statement_nothing_more_is_sent(bench: LaneBench) -
 
     with pytest.raises(NotCommitted):
         await lane.run(work, budget_s=BUDGET_S)
-    assert bench.ids() == []
+    assert await bench.ids() == []
 
 
 async def test_a_duplicate_key_is_one_only_where_it_is_expected(bench: LaneBench) -> None:
@@ -120,7 +120,7 @@ async def test_an_expected_duplicate_key_dooms_the_transaction_too(bench: LaneBe
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.errno == 1062
-    assert bench.ids() == ["a"]
+    assert await bench.ids() == ["a"]
 
 
 async def test_expecting_a_duplicate_hides_no_other_failure(bench: LaneBench) -> None:
@@ -148,7 +148,7 @@ async def test_read_takes_everything_back(bench: LaneBench) -> None:
 
     await lane.run(inserting("before"), budget_s=BUDGET_S)
     assert await lane.read(work, budget_s=BUDGET_S) == 2
-    assert bench.ids() == ["before"]
+    assert await bench.ids() == ["before"]
     assert lane.last_outcome is None
     assert lane.tally == Tally(committed=1, opened=1)
 
@@ -158,7 +158,7 @@ async def test_each_statement_sees_what_is_committed_when_it_starts(bench: LaneB
 
     async def work(transaction: Transaction) -> list[tuple[int, ...] | None]:
         before = await transaction.fetch_one(COUNT)
-        bench.sql("INSERT INTO t (id) VALUES ('a')")
+        await bench.sql("INSERT INTO t (id) VALUES ('a')")
         return [before, await transaction.fetch_one(COUNT)]
 
     assert await lane.read(work, budget_s=BUDGET_S) == [(0,), (1,)]
@@ -166,7 +166,7 @@ async def test_each_statement_sees_what_is_committed_when_it_starts(bench: LaneB
 
 async def test_a_query_for_one_row_refuses_several(bench: LaneBench) -> None:
     lane = bench.lane()
-    bench.sql("INSERT INTO t (id) VALUES ('a'), ('b')")
+    await bench.sql("INSERT INTO t (id) VALUES ('a'), ('b')")
     every = Statement("SELECT id FROM t ORDER BY id")
     assert await lane.read(lambda tx: tx.fetch(every), budget_s=BUDGET_S) == [("a",), ("b",)]
     with pytest.raises(LookupError):
@@ -177,7 +177,7 @@ async def test_a_query_for_one_row_refuses_several(bench: LaneBench) -> None:
 
 async def test_an_update_counts_the_rows_that_matched(bench: LaneBench) -> None:
     lane = bench.lane()
-    bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5)")
+    await bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5)")
     done = await lane.run(lambda tx: tx.execute(Statement("UPDATE t SET v = 5")), budget_s=BUDGET_S)
     assert done.rowcount == 2
 
@@ -185,9 +185,9 @@ async def test_an_update_counts_the_rows_that_matched(bench: LaneBench) -> None:
 @pytest.mark.parametrize("time", TRIGGERS)
 async def test_no_trigger_changes_the_count_of_inserted_and_matched_rows(bench: LaneBench, time: str) -> None:
     lane = bench.lane()
-    bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5), ('c', 6)")
-    bench.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
-    bench.sql(
+    await bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5), ('c', 6)")
+    await bench.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
+    await bench.sql(
         f"CREATE TRIGGER noting {time} ON t FOR EACH ROW"
         " BEGIN INSERT INTO audit (note) VALUES ('x'), ('y'), ('z'); UPDATE audit SET note = LAST_INSERT_ID(9); END"
     )
@@ -217,7 +217,7 @@ async def test_a_value_that_cannot_be_sent_dooms_the_transaction(bench: LaneBenc
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.DATA)
-    assert bench.ids() == []
+    assert await bench.ids() == []
     assert lane.tally.dropped == 0
 
 
@@ -241,7 +241,7 @@ async def test_define_runs_one_ddl_statement(bench: LaneBench) -> None:
     lane = bench.lane()
     await lane.define(Statement("CREATE TABLE u (id INT PRIMARY KEY)"), budget_s=BUDGET_S)
     assert lane.last_outcome is Outcome.COMMITTED
-    assert bench.sql("SELECT COUNT(*) FROM u") == [(0,)]
+    assert await bench.sql("SELECT COUNT(*) FROM u") == [(0,)]
 
 
 @pytest.mark.parametrize(
@@ -269,7 +269,7 @@ async def test_statements_together_are_run_in_order_in_one_round_trip(bench: Lan
 
         inserted, counted, bumped, _ = await lane.run(work, budget_s=BUDGET_S)
         assert (inserted.rowcount, counted.rows, bumped.rowcount) == (1, [(1,)], 1)
-        assert bench.ids() == ["a"]
+        assert await bench.ids() == ["a"]
         await lane.close()
 
 
@@ -284,12 +284,12 @@ async def test_the_last_query_of_a_read_also_rolls_back(bench: LaneBench) -> Non
         return rows
 
     assert await lane.read(work, budget_s=BUDGET_S) == [(1,)]
-    assert bench.ids() == []
+    assert await bench.ids() == []
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.DEFECT
     await lane.run(inserting("c"), budget_s=BUDGET_S)
-    assert bench.ids() == ["c"]
+    assert await bench.ids() == ["c"]
 
 
 async def test_a_last_query_that_fails_leaves_the_connection_as_good_as_before(bench: LaneBench) -> None:
@@ -299,7 +299,7 @@ async def test_a_last_query_that_fails_leaves_the_connection_as_good_as_before(b
         await lane.read(lambda tx: tx.fetch_last(Statement("SELECT 1 FROM nowhere")), budget_s=BUDGET_S)
     assert caught.value.errno == 1146
     await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert (bench.ids(), lane.tally.opened) == (["a"], 1)
+    assert (await bench.ids(), lane.tally.opened) == (["a"], 1)
 
 
 @pytest.mark.parametrize(
@@ -321,11 +321,11 @@ async def test_of_statements_together_the_first_failure_counts_and_nothing_is_co
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.errno == errno
-    assert bench.ids() == []
+    assert await bench.ids() == []
     # Every answer was read: the connection is as good as before.
     opened = lane.tally.opened
     await lane.run(inserting("c"), budget_s=BUDGET_S)
-    assert (bench.ids(), lane.tally.opened) == (["c"], opened)
+    assert (await bench.ids(), lane.tally.opened) == (["c"], opened)
 
 
 async def test_of_statements_together_only_the_first_may_meet_a_known_key(bench: LaneBench) -> None:
@@ -339,7 +339,7 @@ async def test_of_statements_together_only_the_first_may_meet_a_known_key(bench:
 
         with pytest.raises(error):
             await lane.run(work, budget_s=BUDGET_S)
-        assert bench.ids() == ["a"]
+        assert await bench.ids() == ["a"]
 
 
 async def test_a_connection_that_dies_under_statements_together_is_not_used_again(bench: LaneBench) -> None:
@@ -351,6 +351,6 @@ async def test_a_connection_that_dies_under_statements_together_is_not_used_agai
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind in {Kind.RECONNECT, Kind.RETRY}
-    assert bench.ids() == []
+    assert await bench.ids() == []
     await lane.run(inserting("b"), budget_s=BUDGET_S)
-    assert bench.ids() == ["b"]
+    assert await bench.ids() == ["b"]

@@ -17,21 +17,21 @@ RULE = "enable_early_lock_release"
 async def test_the_platform_is_refused_for_statements_that_really_fail(receiver):
     for lock in ("FOR SHARE", "FOR UPDATE OF receiver_inbox"):
         with pytest.raises(pymysql.ProgrammingError, match="1064"):
-            receiver.sql(f"SELECT 1 FROM receiver_inbox {lock}")
+            await receiver.sql(f"SELECT 1 FROM receiver_inbox {lock}")
     with pytest.raises(UnfitServer, match="FOR UPDATE OF"):
         await check_server_of(receiver.dsns.run)
 
 
 async def test_a_migration_adds_its_table(receiver):
-    receiver.sql("DROP TABLE receiver_state")
+    await receiver.sql("DROP TABLE receiver_state")
     assert [step.version for step in await migrate(receiver.dsns.admin)] == [3]
 
 
 async def test_early_lock_release_is_refused_unless_it_is_waived(receiver, monkeypatch, caplog):
     async def switch(value: str) -> None:
-        receiver.sql(f"ALTER SYSTEM SET {RULE} = '{value}'")
+        await receiver.sql(f"ALTER SYSTEM SET {RULE} = '{value}'")
         async with asyncio.timeout(10):
-            while receiver.sql(f"SHOW PARAMETERS LIKE '{RULE}'")[0]["value"] != value:
+            while (await receiver.sql(f"SHOW PARAMETERS LIKE '{RULE}'"))[0]["value"] != value:
                 await asyncio.sleep(0.05)
 
     await switch("True")

@@ -53,23 +53,23 @@ async def test_init_works_beside_alembic_and_leaves_it_nothing_to_do(project, re
 
 @pytest.mark.parametrize("way", ["create_all", "revision"])
 async def test_tables_from_the_metadata_are_those_of_init(way, project, receiver, variables):
-    names = [name for row in receiver.sql("SHOW TABLES") for name in row.values()]
-    of_init = [receiver.sql(f"SHOW CREATE TABLE {name}") for name in names]
-    receiver.sql(f"DROP TABLE {', '.join(names)}")
-    receiver.sql("ALTER DATABASE CHARACTER SET latin1")
+    names = [name for row in await receiver.sql("SHOW TABLES") for name in row.values()]
+    of_init = [await receiver.sql(f"SHOW CREATE TABLE {name}") for name in names]
+    await receiver.sql(f"DROP TABLE {', '.join(names)}")
+    await receiver.sql("ALTER DATABASE CHARACTER SET latin1")
     if way == "create_all":
         metadata.create_all(engine_of(receiver.dsns.admin))
     else:
         autogenerate(project(WITH_METADATA))
         command.check(project(WITH_METADATA))
 
-    assert [receiver.sql(f"SHOW CREATE TABLE {name}") for name in names] == of_init
+    assert [await receiver.sql(f"SHOW CREATE TABLE {name}") for name in names] == of_init
     answers = await ran("doctor", "migrate --check", variables=variables)
     assert [answer.code for answer in answers] == [0, 0], answers
 
 
 async def test_a_revision_brings_the_indexes_to_tables_of_an_earlier_release(project, receiver):
-    of_init = receiver.sql("SHOW CREATE TABLE receiver_inbox")
-    receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    of_init = await receiver.sql("SHOW CREATE TABLE receiver_inbox")
+    await receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
     autogenerate(project(WITH_METADATA))
-    assert receiver.sql("SHOW CREATE TABLE receiver_inbox") == of_init
+    assert await receiver.sql("SHOW CREATE TABLE receiver_inbox") == of_init

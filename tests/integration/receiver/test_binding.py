@@ -50,7 +50,7 @@ async def start(variables, handler=None, **given):
 async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_result(
     variables, receiver, staging, api, platform_dsn
 ):
-    receiver.sql(TABLE)
+    await receiver.sql(TABLE)
     right, subscription_id = variables | NAME | HANDLER, variables["ORBIT_SUBSCRIPTION_ID"]
     async with ReceiverProcess("consume", variables=right) as process:
         await cancelled_task(api)
@@ -69,26 +69,26 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
         cursor.execute("DROP TABLE receiver_state")
     with pytest.raises(BindingRefused, match="another database"):
         await start(elsewhere)
-    assert [row["attempts"] for row in deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
+    assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
 
     async def renamed(transaction, event):
         await on_result(transaction, event)
 
     async with Receiver(renamed, variables=right):
         await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
-    assert receiver.sql("SELECT results FROM orders") == [{"results": 1}] * 4
+    assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}] * 4
 
 
 async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
     await start(variables)
     await start(variables | HANDLER)
     for earlier in ("DELETE FROM receiver_state", "RENAME TABLE receiver_state TO dumped"):
-        receiver.sql(earlier)
+        await receiver.sql(earlier)
         with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
             await start(variables)
         await start(variables | HANDLER)
     with admin_cursor(staging.admin) as cursor:
-        rows = [tuple(row.values()) for row in receiver.sql("SELECT * FROM dumped")]
+        rows = [tuple(row.values()) for row in await receiver.sql("SELECT * FROM dumped")]
         cursor.executemany("INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", rows)
     await start(variables | HANDLER, dsn=staging.run.render())
 
@@ -123,7 +123,7 @@ async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, ap
         await start(variables, dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port).render())
         assert armed.fired
     bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
-    assert list(receiver.sql("SELECT value FROM receiver_state WHERE name = 'database_id'")) == [
+    assert list(await receiver.sql("SELECT value FROM receiver_state WHERE name = 'database_id'")) == [
         {"value": bound["database_id"]}
     ]
 
@@ -146,20 +146,20 @@ async def test_a_running_receiver_pauses_while_it_reaches_another_database(varia
     swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
-        receiver.sql(swap)
+        await receiver.sql(swap)
         with admin_cursor(receiver.dsns.admin) as cursor:
             cursor.execute("SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s", [receiver.dsns.run.user])
             for (number,) in cursor.fetchall():
                 cursor.execute("KILL %s", [number])
         await cancelled_task(api)
         await process.logged(lambda line: "probes" in line and "is bound" in str(line.get("reason")))
-        assert not receiver.sql("SELECT 1 FROM receiver_inbox")
-        receiver.sql(swap)
+        assert not await receiver.sql("SELECT 1 FROM receiver_inbox")
+        await receiver.sql(swap)
         await process.logged(outcome("applied"))
 
 
 async def test_without_the_table_it_consumes_and_says_so_once(variables, receiver, api):
-    receiver.sql("DROP TABLE receiver_state")
+    await receiver.sql("DROP TABLE receiver_state")
     await cancelled_task(api)
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(outcome("applied"))
@@ -196,7 +196,7 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
 
 
 async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(variables, receiver, api, platform_dsn):
-    receiver.sql(TABLE)
+    await receiver.sql(TABLE)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     await cancelled_task(api)
     async with ReceiverProcess("consume", variables=variables | NAME | HANDLER):
@@ -208,4 +208,4 @@ async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(variab
         cursor.execute("UPDATE subscriptions SET binding = NULL WHERE subscription_id = %s", [subscription_id])
     (forgotten,) = await ran("replay --missing", variables=variables | HANDLER)
     assert (forgotten.code, "RECEIVER_NAME" in forgotten.said[-1]) == (1, True)
-    assert receiver.sql("SELECT results FROM orders") == [{"results": 1}]
+    assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}]

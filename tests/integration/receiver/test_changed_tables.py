@@ -57,11 +57,13 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
     run = receiver.dsns.run
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
-        receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
-        receiver.sql(f"REVOKE INSERT ON `{run.database}`.* FROM %s@'%%'", run.user)
+        await receiver.sql(
+            "ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)"
+        )
+        await receiver.sql(f"REVOKE INSERT ON `{run.database}`.* FROM %s@'%%'", run.user)
         await cancelled_task(api)
         await process.logged(lambda line: line.get("paused") is True)
-        receiver.sql(f"GRANT INSERT ON `{run.database}`.* TO %s@'%%'", run.user)
+        await receiver.sql(f"GRANT INSERT ON `{run.database}`.* TO %s@'%%'", run.user)
         await process.logged(message("database available again"))
         await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED", within_s=60)
         process.send(signal.SIGTERM)
@@ -96,8 +98,8 @@ async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it
     async with ReceiverProcess("consume", variables=variables) as process:
         await cancelled_task(api)
         await process.logged(outcome("applied"))
-        before = receiver.views()
-        receiver.sql(f"ALTER TABLE {table} ADD UNIQUE KEY too_much ({column})")
+        before = await receiver.views()
+        await receiver.sql(f"ALTER TABLE {table} ADD UNIQUE KEY too_much ({column})")
         for _ in range(EVENTS):
             await cancelled_task(api)
         (refused, *_) = await process.logged(message("database refused"), count=2)
@@ -105,14 +107,14 @@ async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it
         (failed, *_) = await process.logged(outcome("unavailable"))
         assert (failed["reason"], failed["paused"]) == (reason, True)
         # Nothing is taken a second time while the key is there.
-        rows = deliveries(platform_dsn, subscription_id)
+        rows = await deliveries(platform_dsn, subscription_id)
         assert {row["attempts"] for row in rows} <= {0, 1}
         assert [row["state"] for row in rows].count("ACKED") == 1
-        assert receiver.views() == before
-        receiver.sql(f"ALTER TABLE {table} DROP KEY too_much")
+        assert await receiver.views() == before
+        await receiver.sql(f"ALTER TABLE {table} DROP KEY too_much")
         await until_deliveries(
             platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}, within_s=90
         )
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
-    assert len(receiver.inbox()) == len(receiver.views()) == EVENTS + 1
+    assert len(await receiver.inbox()) == len(await receiver.views()) == EVENTS + 1

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit.protocol.limits import Limits
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials, running_node
 from tests.support.platform.rows import rows
 from tests.support.receiver.bench import Bench
@@ -19,7 +20,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -52,7 +52,7 @@ async def test_every_event_is_stored_acknowledged_and_has_one_line(
         lines = await process.logged(outcome("applied"), count=8)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
-    assert {view["task_id"] for view in receiver.views()} == set(tasks)
+    assert {view["task_id"] for view in await receiver.views()} == set(tasks)
     assert {row["attempts"] for row in rows} == {1}
     assert {(line["event_id"], line["task_id"]) for line in lines} == {
         (row["event_id"], row["task_id"]) for row in rows
@@ -61,7 +61,7 @@ async def test_every_event_is_stored_acknowledged_and_has_one_line(
         assert (line["level"], line["outcome"], line["delivery_attempt"]) == ("info", "applied", 1)
     (stopped,) = await process.logged(message("stopped"))
     assert (stopped["received"], stopped["acknowledged"], stopped["applied"], stopped["pending"]) == (8, 8, 8, 0)
-    assert platform_rows(
+    assert await named_rows(
         platform_dsn, "SELECT enabled FROM subscriptions WHERE subscription_id = %s", subscription_id
     ) == [{"enabled": 1}]
 
@@ -79,8 +79,8 @@ async def test_two_receivers_of_one_name_share_a_subscription_and_apply_each_eve
         for process in (one, two):
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-    assert len(receiver.inbox()) == len(receiver.views()) == 30
-    assert {view["applied_events"] for view in receiver.views()} == {1}
+    assert len(await receiver.inbox()) == len(await receiver.views()) == 30
+    assert {view["applied_events"] for view in await receiver.views()} == {1}
 
 
 async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_keep_their_attempts(
@@ -98,14 +98,16 @@ async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_kee
         assert await process.ended() == (1, "")
     (error,) = process.noise
     assert f"is for queue {credentials['queue_id']}, but the configured queue is {other['queue_id']}" in error
-    assert [(row["state"], row["attempts"]) for row in deliveries(platform_dsn, subscription_id)] == [("PENDING", 0)]
+    assert [(row["state"], row["attempts"]) for row in await deliveries(platform_dsn, subscription_id)] == [
+        ("PENDING", 0)
+    ]
 
 
 async def test_a_name_without_events_beside_others_is_a_warning(
     receiver: Bench, variables: dict[str, str], api: Api
 ) -> None:
     given = {**variables, "ORBIT_SUBSCRIPTION_ID": await subscribe(api)}
-    receiver.sql(
+    await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('orders', %s, 'e', '', '', 1, UTC_TIMESTAMP()), ('x', 'q', 'e', '', '', 1,"
         " UTC_TIMESTAMP())",
         api.queue_id,
@@ -134,8 +136,8 @@ async def test_a_subscription_with_other_than_result_events_is_refused_untouched
         assert await process.ended() == (1, "")
     (error,) = process.noise
     assert error.endswith("has task.submitted; the receiver only takes results")
-    assert {row["attempts"] for row in deliveries(platform_dsn, subscription_id)} == {0}
-    assert receiver.inbox() == []
+    assert {row["attempts"] for row in await deliveries(platform_dsn, subscription_id)} == {0}
+    assert await receiver.inbox() == []
 
 
 async def test_a_database_of_another_shape_is_refused_by_name_with_nothing_taken(
@@ -143,11 +145,11 @@ async def test_a_database_of_another_shape_is_refused_by_name_with_nothing_taken
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
-    receiver.sql("ALTER TABLE receiver_inbox MODIFY event JSON NOT NULL")
+    await receiver.sql("ALTER TABLE receiver_inbox MODIFY event JSON NOT NULL")
     async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
         assert await process.ended() == (1, "")
     assert process.noise[0].startswith("error: receiver_inbox.event type is json, needed: mediumtext")
-    assert [row["attempts"] for row in deliveries(platform_dsn, subscription_id)] == [0]
+    assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [0]
 
 
 async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
@@ -155,12 +157,12 @@ async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
-    receiver.sql(f"REVOKE UPDATE ON `{receiver.dsns.run.database}`.* FROM %s@'%%'", receiver.dsns.run.user)
+    await receiver.sql(f"REVOKE UPDATE ON `{receiver.dsns.run.database}`.* FROM %s@'%%'", receiver.dsns.run.user)
     async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
         assert await process.ended() == (1, "")
     (error,) = process.noise
     assert "errno=1142 kind=configuration" in error
-    assert [row["attempts"] for row in deliveries(platform_dsn, subscription_id)] == [0]
+    assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [0]
 
 
 async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighbours_are_stored(
@@ -168,16 +170,16 @@ async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighb
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
-    rows = deliveries(platform_dsn, subscription_id)
+    rows = await deliveries(platform_dsn, subscription_id)
     taken = {row["task_id"]: row["event_id"] for row in rows}
     queue_id = api.queue_id
     # One event is known with other content, and one task has its version from another event.
-    receiver.sql(
+    await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('task-result-view', %s, %s, '{}', REPEAT('0', 64), 1, UTC_TIMESTAMP(6))",
         queue_id, taken[tasks[0]],
     )  # fmt: skip
-    (task,) = platform_rows(platform_dsn, "SELECT version FROM tasks WHERE task_id = %s", tasks[1])
-    receiver.sql(
+    (task,) = await named_rows(platform_dsn, "SELECT version FROM tasks WHERE task_id = %s", tasks[1])
+    await receiver.sql(
         "INSERT INTO receiver_task_views VALUES ('task-result-view', %s, %s, %s, REPEAT('f', 32), 'SUCCEEDED', NULL, 1,"
         " UTC_TIMESTAMP(6), UTC_TIMESTAMP(6))",
         queue_id, tasks[1], task["version"],
@@ -195,7 +197,7 @@ async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighb
     assert (clash["level"], clash["event_id"]) == ("error", taken[tasks[1]])
     acked = {row["task_id"] for row in rows if row["state"] == "ACKED"}
     assert acked == set(tasks[2:])
-    assert taken[tasks[1]] not in {row["event_id"] for row in receiver.inbox()}
+    assert taken[tasks[1]] not in {row["event_id"] for row in await receiver.inbox()}
 
 
 async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
@@ -230,12 +232,12 @@ async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
-    events = {row["task_id"]: row["event_id"] for row in deliveries(platform_dsn, subscription_id)}
+    events = {row["task_id"]: row["event_id"] for row in await deliveries(platform_dsn, subscription_id)}
     for task_id, change in (
         (tasks[0], """REPLACE(event, '"state":"CANCELLED"', '"state":"SUCCEEDED"')"""),
         (tasks[2], """REPLACE(event, '"state":"CANCELLED"', '"result":null,"state":"CANCELLED"')"""),
     ):
-        platform_rows(platform_dsn, f"UPDATE events SET event = {change} WHERE event_id = %s", events[task_id])
+        await named_rows(platform_dsn, f"UPDATE events SET event = {change} WHERE event_id = %s", events[task_id])
     async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
         lines = await process.logged(outcome("invalid"), count=2)
         rows = await until_deliveries(
@@ -248,7 +250,7 @@ async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
         events[tasks[2]]: ("error", "event.result: must not be null"),
     }
     assert {row["task_id"] for row in rows if row["state"] == "ACKED"} == {tasks[1], tasks[3]}
-    assert {view["task_id"] for view in receiver.views()} == {tasks[1], tasks[3]}
+    assert {view["task_id"] for view in await receiver.views()} == {tasks[1], tasks[3]}
     (stopped,) = await process.logged(message("stopped"))
     assert (stopped["invalid"], stopped["applied"], stopped["reconnects"]) == (2, 2, 0)
 
@@ -321,7 +323,7 @@ async def test_a_trigger_that_refuses_events_does_not_cost_their_whole_set_an_at
     subscription_id = await subscribe(api)
     tasks = await asyncio.gather(*(cancelled_task(api) for _ in range(40)))
     refused = tasks if refuses_all else tasks[20:21]
-    receiver.sql(
+    await receiver.sql(
         "CREATE TRIGGER guard BEFORE INSERT ON receiver_task_views FOR EACH ROW"
         " IF NEW.task_id IN %s THEN SIGNAL SQLSTATE '45000'; END IF",
         refused,
@@ -332,7 +334,7 @@ async def test_a_trigger_that_refuses_events_does_not_cost_their_whole_set_an_at
             await process.logged(outcome("applied"), count=39)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
-    spent = {row["task_id"] for row in deliveries(platform_dsn, subscription_id) if row["spent"]}
+    spent = {row["task_id"] for row in await deliveries(platform_dsn, subscription_id) if row["spent"]}
     assert spent <= {*refused}
     assert 1 <= len(spent) <= 8
-    assert {view["task_id"] for view in receiver.views()} == {*tasks} - {*refused}
+    assert {view["task_id"] for view in await receiver.views()} == {*tasks} - {*refused}

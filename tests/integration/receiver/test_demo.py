@@ -14,14 +14,9 @@ from orbit.sdk import EventConsumer
 from receiver.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
 from receiver.settings import load
+from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import NAME, Bench
-from tests.support.receiver.process import (
-    ReceiverProcess,
-    deliveries,
-    message,
-    platform_rows,
-    receiver_variables,
-)
+from tests.support.receiver.process import ReceiverProcess, deliveries, message, receiver_variables
 from toxiproxy.common.faults import DropCommitOk, DropFrame, HoldCommit
 from toxiproxy.mysql.proxy import MySQLProxy
 from toxiproxy.websocket.relay import FrameRelay
@@ -46,8 +41,8 @@ def variables(tmp_path: Path, node: Node, credentials: dict[str, Any], receiver:
     return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
 
 
-def subscriptions(platform: DSN, queue_id: str) -> list[dict[str, Any]]:
-    return platform_rows(platform, "SELECT * FROM subscriptions WHERE queue_id = %s", queue_id)
+async def subscriptions(platform: DSN, queue_id: str) -> list[dict[str, Any]]:
+    return await named_rows(platform, "SELECT * FROM subscriptions WHERE queue_id = %s", queue_id)
 
 
 async def test_init_prints_its_line_once_and_fails_the_second_time(receiver_dsns: ReceiverDSNs) -> None:
@@ -70,19 +65,19 @@ async def test_every_printed_field_is_what_both_databases_hold(
     task_id = printed[1]
     assert printed.groups()[1:] == ("CANCELLED", "true", "1", "1", "0", "false")
 
-    (task,) = platform_rows(platform_dsn, "SELECT * FROM tasks WHERE queue_id = %s", credentials["queue_id"])
+    (task,) = await named_rows(platform_dsn, "SELECT * FROM tasks WHERE queue_id = %s", credentials["queue_id"])
     assert (task["task_id"], task["state"]) == (task_id, "CANCELLED")
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert subscription["enabled"] == 0
-    (delivery,) = deliveries(platform_dsn, subscription["subscription_id"])
+    (delivery,) = await deliveries(platform_dsn, subscription["subscription_id"])
     assert (delivery["state"], delivery["attempts"], delivery["task_id"]) == ("ACKED", 1, task_id)
 
-    (row,) = receiver.inbox()
-    (event,) = platform_rows(platform_dsn, "SELECT * FROM events WHERE event_id = %s", row["event_id"])
+    (row,) = await receiver.inbox()
+    (event,) = await named_rows(platform_dsn, "SELECT * FROM events WHERE event_id = %s", row["event_id"])
     assert event["task_id"] == task_id
     assert (row["consumer_name"], row["queue_id"], row["applied"]) == (NAME, credentials["queue_id"], 1)
     assert delivery["event_id"] == row["event_id"]
-    view = receiver.view()
+    view = await receiver.view()
     assert (view["task_id"], view["state"], view["result"]) == (task_id, "CANCELLED", None)
     assert (view["last_event_id"], view["applied_events"]) == (row["event_id"], 1)
 
@@ -96,7 +91,7 @@ async def test_a_second_demo_makes_new_identities_beside_the_first(receiver: Ben
         printed = LINES.fullmatch(out)
         assert printed is not None
         tasks.append(printed[1])
-    assert sorted(tasks) == [view["task_id"] for view in receiver.views()]
+    assert sorted(tasks) == [view["task_id"] for view in await receiver.views()]
     assert len(set(tasks)) == 2
 
 
@@ -113,11 +108,11 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
     printed = LINES.fullmatch(out)
     assert printed is not None
     assert printed.groups()[1:] == ("CANCELLED", "true", "1", "1", "0", "false")
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
     (unconfirmed,) = await process.logged(message("commit unconfirmed"))
-    assert unconfirmed["event_id"] == receiver.inbox()[0]["event_id"]
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
-    assert [row["state"] for row in deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
+    assert unconfirmed["event_id"] == (await receiver.inbox())[0]["event_id"]
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
+    assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
 
 
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
@@ -128,12 +123,12 @@ async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged
     assert (code, out) == (1, ""), (process.log, process.noise)
     assert process.noise[-1].startswith("error: received an event of another task, ")
     # Everything is left for inspection: both tasks and their deliveries, the subscription still taking events.
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert subscription["enabled"] == 1
-    left = deliveries(platform_dsn, subscription["subscription_id"])
+    left = await deliveries(platform_dsn, subscription["subscription_id"])
     assert len(left) == 2
     assert "ACKED" not in {row["state"] for row in left}
-    assert receiver.inbox() == []
+    assert await receiver.inbox() == []
 
 
 async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
@@ -146,18 +141,18 @@ async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
             await armed.wait(30)
             process.send(signal.SIGINT)
             assert await process.ended() == (130, "")
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert subscription["enabled"] == 1
 
 
 async def test_a_demo_without_tables_fails_before_it_makes_anything(
     receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
-    receiver.sql("DROP TABLE receiver_task_views")
+    await receiver.sql("DROP TABLE receiver_task_views")
     async with ReceiverProcess("demo", variables=variables) as process:
         assert await process.ended() == (1, "")
     assert process.noise == ["error: receiver_task_views is absent, needed: a table"]
-    assert subscriptions(platform_dsn, credentials["queue_id"]) == []
+    assert await subscriptions(platform_dsn, credentials["queue_id"]) == []
 
 
 async def test_a_demo_has_20_s_and_its_consumer_5_s_to_stop(
@@ -193,7 +188,7 @@ async def test_a_demo_whose_event_never_comes_ends_at_its_limit_and_leaves_every
     monkeypatch.setattr("receiver.demo.TOTAL_S", 1.0)
     with pytest.raises(DemoFailed, match="it did not finish within 1 s"):
         await demo(load(variables), asyncio.Event(), kind=Forgetful)
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert subscription["enabled"] == 1
 
 
@@ -206,8 +201,8 @@ async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
 
     with pytest.raises(DemoFailed, match="the event was applied, then applied"):
         await demo(load(variables), asyncio.Event(), kind=Forgetful)
-    (subscription,) = subscriptions(platform_dsn, credentials["queue_id"])
-    assert [row["state"] for row in deliveries(platform_dsn, subscription["subscription_id"])] != ["ACKED"]
+    (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
+    assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] != ["ACKED"]
 
 
 @pytest.mark.parametrize(
@@ -218,7 +213,7 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
 ) -> None:
     class Meddled(Demo):
         async def _read_view(self, event_id: str) -> tuple[str, int]:
-            receiver.sql(f"UPDATE receiver_task_views SET {change}")
+            await receiver.sql(f"UPDATE receiver_task_views SET {change}")
             return await super()._read_view(event_id)
 
     with pytest.raises(DemoFailed, match=r"the view is|the task has no view"):
@@ -236,7 +231,7 @@ async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
             assert await process.ended() == (1, "")
         assert armed.fired
     assert process.noise[-1] == "error: the ACK was not confirmed: 0 confirmed, 1 pending"
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 @pytest.mark.parametrize(
@@ -266,7 +261,7 @@ async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
         assert await process.ended() == (2, "")
     (line,) = process.noise
     assert line.startswith(error)
-    assert subscriptions(platform_dsn, credentials["queue_id"]) == receiver.inbox() == []
+    assert await subscriptions(platform_dsn, credentials["queue_id"]) == await receiver.inbox() == []
 
 
 async def test_no_output_holds_a_credential(

@@ -47,7 +47,7 @@ FIRST = Applied(applied=True, duplicate=False)
 @pytest.fixture
 async def orders(receiver: Bench) -> Bench:
     """The receiver's database with a business table."""
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     return receiver
 
 
@@ -67,9 +67,9 @@ def store_with(bench: Bench, handler: OnResult) -> AbstractAsyncContextManager[G
     return opened()
 
 
-def counted(bench: Bench) -> dict[str, int]:
+async def counted(bench: Bench) -> dict[str, int]:
     """The business table: results by task."""
-    return {row["task_id"]: row["results"] for row in bench.sql("SELECT task_id, results FROM orders")}
+    return {row["task_id"]: row["results"] for row in await bench.sql("SELECT task_id, results FROM orders")}
 
 
 async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_groups(orders: Bench) -> None:
@@ -81,7 +81,7 @@ async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_gr
 
     assert first == [FIRST] * len(events)
     assert {one.duplicate for one in again} == {True}
-    assert counted(orders) == {event.task_id: 1 for event in events}
+    assert await counted(orders) == {event.task_id: 1 for event in events}
 
 
 async def test_an_older_event_is_not_handled(orders: Bench) -> None:
@@ -92,7 +92,7 @@ async def test_an_older_event_is_not_handled(orders: Bench) -> None:
         await store.apply(an_event(3, task_id=task_id, version=6))
 
     assert not stale.applied
-    assert counted(orders) == {task_id: 2}
+    assert await counted(orders) == {task_id: 2}
 
 
 async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> None:
@@ -114,15 +114,15 @@ async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> Non
     assert "secret" not in str(failure)
     assert failure.__context__ is None
     assert outcomes == [FIRST] * len(outcomes)
-    assert counted(orders).keys() == {event.task_id for event in events if event is not bad}
-    assert len(orders.inbox()) == len(orders.views()) == len(events) - 1
+    assert (await counted(orders)).keys() == {event.task_id for event in events if event is not bad}
+    assert len(await orders.inbox()) == len(await orders.views()) == len(events) - 1
 
 
 async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench) -> None:
     async def unlucky(transaction: Transaction, _: Event) -> None:
         await transaction.fetch("SELECT task_id FROM orders WHERE task_id = 'held' FOR UPDATE NOWAIT")
 
-    orders.sql("INSERT INTO orders (task_id, state) VALUES ('held', '')")
+    await orders.sql("INSERT INTO orders (task_id, state) VALUES ('held', '')")
     locked, release = asyncio.Event(), asyncio.Event()
 
     async def hold(transaction: Any) -> None:
@@ -165,23 +165,23 @@ def test_a_name_that_is_no_handler_is_a_wrong_setting(name: str, reason: str) ->
 
 
 @pytest.fixture
-def strict_gtid(orders: Bench) -> Iterator[None]:
+async def strict_gtid(orders: Bench) -> Iterator[None]:
     """The server refuses transactions with tables that it cannot roll back, as by default from MySQL 9 on."""
-    ((before,),) = (row.values() for row in orders.sql("SELECT @@GLOBAL.enforce_gtid_consistency"))
-    orders.sql("SET GLOBAL enforce_gtid_consistency = ON")
+    ((before,),) = (row.values() for row in await orders.sql("SELECT @@GLOBAL.enforce_gtid_consistency"))
+    await orders.sql("SET GLOBAL enforce_gtid_consistency = ON")
     yield
     if before != "ON":
-        orders.sql("SET GLOBAL enforce_gtid_consistency = %s", before)
+        await orders.sql("SET GLOBAL enforce_gtid_consistency = %s", before)
 
 
 @pytest.mark.usefixtures("strict_gtid")
 async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(orders: Bench) -> None:
-    orders.sql("ALTER TABLE orders ENGINE = MyISAM")
+    await orders.sql("ALTER TABLE orders ENGINE = MyISAM")
     async with store_with(orders, business.on_result) as store:
         with pytest.raises(HandlerFailed) as failure:
             await store.apply(an_event(1))
     assert failure.value.errno == 1785
-    assert (orders.inbox(), counted(orders)) == ([], {})
+    assert (await orders.inbox(), await counted(orders)) == ([], {})
 
 
 async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
@@ -191,7 +191,7 @@ async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=orders.dsns.admin)
     given = {**variables, "ORBIT_SUBSCRIPTION_ID": await subscribe(api), "RECEIVER_HANDLER": HANDLER}
     for engine in ("MyISAM", "InnoDB"):
-        orders.sql(f"ALTER TABLE orders ENGINE = {engine}")
+        await orders.sql(f"ALTER TABLE orders ENGINE = {engine}")
         async with ReceiverProcess("consume", variables=given) as process:
             await process.logged(message("consuming"))
             named = [line["tables"] for line in process.log if line["message"] == "tables without rollback"]
@@ -213,4 +213,4 @@ async def test_the_consumer_calls_it(
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
 
-    assert counted(orders) == dict.fromkeys(tasks, 1)
+    assert await counted(orders) == dict.fromkeys(tasks, 1)

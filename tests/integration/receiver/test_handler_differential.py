@@ -82,7 +82,7 @@ async def compare(receiver):
             await connection.run_sync(application.table.drop, checkfirst=True)
             await connection.run_sync(application.table.create)
         await side(work)
-        rows = receiver.sql("SELECT * FROM things ORDER BY id")
+        rows = await receiver.sql("SELECT * FROM things ORDER BY id")
         assert seen
         assert rows
         return seen + rows
@@ -216,11 +216,11 @@ async def session_variables(transaction, _):
     ids=["default", "no backslash escapes", "unusual"],
 )
 async def test_sql_means_what_it_means_to_the_application_on_this_server(compare, receiver, settings):
-    before = {name: receiver.sql(f"SELECT @@GLOBAL.{name} AS value")[0]["value"] for name in settings}
+    before = {name: (await receiver.sql(f"SELECT @@GLOBAL.{name} AS value"))[0]["value"] for name in settings}
     try:
         for name, value in settings.items():
-            receiver.sql(f"SET GLOBAL {name} = %s", value)
+            await receiver.sql(f"SET GLOBAL {name} = %s", value)
         await compare(session_variables)
     finally:
         for name, value in before.items():
-            receiver.sql(f"SET GLOBAL {name} = %s", value)
+            await receiver.sql(f"SET GLOBAL {name} = %s", value)

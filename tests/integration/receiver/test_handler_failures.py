@@ -55,12 +55,12 @@ class Shop:
         while left := count - len(tasks):
             tasks += await asyncio.gather(*(cancelled_task(self.api) for _ in range(min(left, 10))))
         if mood:
-            self.set(dict.fromkeys(tasks, mood))
+            await self.set(dict.fromkeys(tasks, mood))
         return tasks
 
-    def set(self, moods):
+    async def set(self, moods):
         values = [value for pair in moods.items() for value in pair]
-        self.sql("INSERT INTO moods VALUES " + ", ".join(["(%s, %s)"] * len(moods)), *values)
+        await self.sql("INSERT INTO moods VALUES " + ", ".join(["(%s, %s)"] * len(moods)), *values)
 
     def consuming(self):
         return ReceiverProcess("consume", variables=self.variables)
@@ -74,7 +74,9 @@ class Shop:
             lambda rows: {row["task_id"] for row in rows if row["state"] == "ACKED"} == tasks,
         )
         assert {row["attempts"] for row in rows if row["task_id"] in tasks} == {1}
-        assert {row["task_id"]: row["results"] for row in self.sql("SELECT * FROM orders")} == dict.fromkeys(tasks, 1)
+        assert {row["task_id"]: row["results"] for row in await self.sql("SELECT * FROM orders")} == dict.fromkeys(
+            tasks, 1
+        )
         assert not list(filter(message("database unavailable"), process.log))
 
     async def run(self, command):
@@ -83,9 +85,9 @@ class Shop:
 
 
 @pytest.fixture
-def tables(receiver):
+async def tables(receiver):
     for statement in moody.TABLES:
-        receiver.sql(statement)
+        await receiver.sql(statement)
     return receiver
 
 
@@ -123,14 +125,14 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     (status,) = await shop.run("status")
     assert (status["quarantined"], len(status["problems"])) == (1, 1)
 
-    shop.sql("INSERT INTO counters VALUES (7, 0)")
+    await shop.sql("INSERT INTO counters VALUES (7, 0)")
     forgotten = {name: value for name, value in shop.variables.items() if name != "RECEIVER_HANDLER"}
     (refused,) = await ran("quarantine retry --all", variables=forgotten)
     assert refused.code != 0
     assert "RECEIVER_HANDLER" in refused.said[-1]
     await shop.run("quarantine retry --all")
     assert (await shop.run("status"))[0]["problems"] == []
-    assert shop.sql("SELECT * FROM items") == [{"counter": 7}]
+    assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
 @pytest.mark.parametrize("bad", [3, pytest.param(270, marks=pytest.mark.long)], ids=["three", "more than are in hand"])
@@ -159,7 +161,7 @@ async def test_events_that_get_no_turn_within_their_lease_or_before_a_stop_are_g
             await process.logged(outcome("applied"), count=8)
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-    rows = deliveries(shop.platform, shop.variables["ORBIT_SUBSCRIPTION_ID"])
+    rows = await deliveries(shop.platform, shop.variables["ORBIT_SUBSCRIPTION_ID"])
     assert {(row["state"], row["attempts"]) for row in rows} == {("ACKED", 1), ("PENDING", 0)}, process.log
     (stopped,) = await process.logged(message("stopped"))
     assert stopped["received"] > len(tasks)
@@ -180,12 +182,12 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
             assert CAUSES[mood] in line["reason"]
             assert f"{moody.__file__}:" in line["reason"]
         assert {entry["task_id"] for entry in await shop.run("quarantine list")} == bad.keys()
-    assert "secret" not in f"{process.log} {process.noise} {shop.sql('SELECT detail FROM receiver_quarantine')}"
+    assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
 
 async def test_a_handler_that_fails_for_every_event_is_reported_and_spends_few_attempts(shop):
     shop.variables["RECEIVER_HTTP"] = "127.0.0.1:0"
-    shop.sql("RENAME TABLE orders TO hidden")
+    await shop.sql("RENAME TABLE orders TO hidden")
     await shop.results(2, "raises")
     async with shop.consuming() as process:
         await process.logged(outcome("handler_failed"), count=2)
@@ -195,7 +197,7 @@ async def test_a_handler_that_fails_for_every_event_is_reported_and_spends_few_a
         (status,) = await shop.run(f"status --http {monitoring['address']}")
         (problem,) = [one for one in status["problems"] if one.startswith("receiver: handler:")]
         assert f"1146 at {business.__file__}:" in problem
-        shop.sql("RENAME TABLE hidden TO orders")
+        await shop.sql("RENAME TABLE hidden TO orders")
         await shop.stored_at_first_attempt(process, tasks)
 
 
@@ -217,7 +219,7 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
         await asyncio.gather(*(settle(store, one, lease_until=until, draining=asyncio.Event()) for one in events))
         assert store.tally.alone_after_group < len(events) / 4
     assert any("1213" in one for one in errors)
-    assert tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
+    assert await tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
 
 
 async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver):

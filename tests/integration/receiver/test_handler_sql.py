@@ -1,6 +1,7 @@
 """A handler has real SQLAlchemy, but cannot end its transaction or leave anything to another event."""
 
 import asyncio
+import pickle
 import sys
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
@@ -8,13 +9,13 @@ from functools import partial
 
 import pytest
 from sqlalchemy import MetaData, String, Table, insert, select, text
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy.exc import IntegrityError, ProgrammingError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import DeclarativeBase, mapped_column
 from sqlalchemy.schema import CreateTable
 
 from orbit.mysql.dsn import DSN
-from orbit.mysql.errors import Kind, NotCommitted
+from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
 from receiver.handler import call_handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
@@ -37,8 +38,8 @@ def add(name):
 
 
 @pytest.fixture
-def lane(receiver):
-    receiver.sql("CREATE TABLE notes (name VARCHAR(64) PRIMARY KEY)")
+async def lane(receiver):
+    await receiver.sql("CREATE TABLE notes (name VARCHAR(64) PRIMARY KEY)")
     return receiver.lane(receiver.dsns.admin)
 
 
@@ -47,8 +48,8 @@ async def apply(lane, handler, number=1, **members):
     return await store.apply(an_event(number, task_id=an_id(number, kind="c"), **members))
 
 
-def notes(receiver):
-    return {row["name"] for row in receiver.sql("SELECT name FROM notes")}
+async def notes(receiver):
+    return {row["name"] for row in await receiver.sql("SELECT name FROM notes")}
 
 
 async def failed_flush(tx):
@@ -105,7 +106,7 @@ FAILING = {
 
 @pytest.mark.parametrize("caught", [(Exception,), ()], ids=["caught", "raised"])
 async def test_what_could_store_an_event_without_its_rows_stores_nothing(receiver, lane, caught):
-    receiver.sql("CREATE PROCEDURE p() COMMIT")
+    await receiver.sql("CREATE PROCEDURE p() COMMIT")
     for name, mistake in (REFUSED | FAILING).items():
 
         async def handler(tx, _, mistake=mistake):
@@ -118,7 +119,7 @@ async def test_what_could_store_an_event_without_its_rows_stores_nothing(receive
 
         assert failure.value.line.startswith(f"{__file__}:"), name
         assert name in FAILING or (failure.value.exception == "NotAllowed" and failure.value.reason), name
-        assert (receiver.inbox(), receiver.views(), notes(receiver)) == ([], [], set()), name
+        assert (await receiver.inbox(), await receiver.views(), await notes(receiver)) == ([], [], set()), name
 
 
 async def test_whatever_a_handler_raises_is_its_failure(lane):
@@ -144,7 +145,7 @@ async def test_whatever_a_handler_raises_is_its_failure(lane):
 
 async def test_a_lost_connection_is_not_its_failure_even_if_it_is_caught(receiver, lane):
     async def handler(tx, _):
-        receiver.sql("KILL %s", await tx.connection.scalar(text("SELECT CONNECTION_ID()")))
+        await receiver.sql("KILL %s", await tx.connection.scalar(text("SELECT CONNECTION_ID()")))
         with suppress(Exception):
             async with tx.session.begin_nested():
                 tx.session.add(Note(name="lost"))
@@ -172,7 +173,39 @@ async def test_what_applications_do_with_sqlalchemy_works(receiver, lane):
         await tx.session.run_sync(lambda sync: sync.add(Note(name="flushed")))
 
     await apply(lane, handler)
-    assert notes(receiver) == {"begin", "a", "; COMMIT", "flushed"}
+    assert await notes(receiver) == {"begin", "a", "; COMMIT", "flushed"}
+
+
+@pytest.mark.parametrize(
+    ("fail", "caught_as", "errno", "kind"),
+    [
+        (lambda tx: tx.execute("INSERT INTO notes VALUES ('first')"), IntegrityError, 1062, Kind.DATA),
+        (lambda tx: tx.fetch("SELECT * FROM absent"), ProgrammingError, 1146, Kind.DEFECT),
+        (lambda tx: tx.fetch("SELECT :n", {"n": float("nan")}), ProgrammingError, None, Kind.DATA),
+        (lambda tx: tx.connection.execute(add("first")), IntegrityError, 1062, Kind.DATA),
+        (failed_flush, IntegrityError, 1062, Kind.DATA),
+    ],
+)
+async def test_a_failed_statement_raises_sqlalchemys_error_with_its_number(lane, fail, caught_as, errno, kind):
+    caught = []
+
+    async def handler(tx, _):
+        await tx.execute(add("first"))
+        try:
+            await fail(tx)
+        except StatementFailed as error:
+            caught.append(error)
+            raise
+
+    with pytest.raises(HandlerFailed, match=caught_as.__name__) as failed:
+        await apply(lane, handler)
+    assert failed.value.errno == errno
+    assert "first" not in str(failed.value)
+    [original] = caught
+    for error in (original, pickle.loads(pickle.dumps(original))):
+        assert isinstance(error, caught_as)
+        assert (error.errno, error.kind, error.reason) == (errno, kind, "")
+        assert str(error).startswith(f"(pymysql.err.{caught_as.__name__})")
 
 
 async def test_strings_take_lists_and_store_times_in_utc(lane):
@@ -204,7 +237,7 @@ async def test_nothing_of_one_event_reaches_another(receiver, lane):
 
         with pytest.raises(HandlerFailed, match="NotAllowed"):
             await lane.run(both, budget_s=30)
-        assert receiver.sql("SELECT GET_LOCK(DATABASE(), 10) AS got") == [{"got": 1}]
+        assert await receiver.sql("SELECT GET_LOCK(DATABASE(), 10) AS got") == [{"got": 1}]
 
     async def clean(tx, _):
         assert await tx.fetch("SELECT @left") == [(None,)]
@@ -221,19 +254,19 @@ async def test_another_time_zone_is_noticed_and_the_dsn_chooses_it(receiver, lan
     async def offset(tx, _):
         await tx.execute("INSERT INTO notes VALUES (TIMESTAMPDIFF(HOUR, UTC_TIMESTAMP(), NOW()))")
 
-    (before,) = receiver.sql("SELECT @@GLOBAL.time_zone AS zone")
+    (before,) = await receiver.sql("SELECT @@GLOBAL.time_zone AS zone")
     try:
-        receiver.sql("SET GLOBAL time_zone = '+00:00'")
+        await receiver.sql("SET GLOBAL time_zone = '+00:00'")
         assert await lane.read(other_time_zone, budget_s=30) is None
-        receiver.sql("SET GLOBAL time_zone = '+08:00'")
+        await receiver.sql("SET GLOBAL time_zone = '+08:00'")
         assert "time_zone=+08:00" in (await lane.read(other_time_zone, budget_s=30))[1]
         assert await zoned("+08:00").read(other_time_zone, budget_s=30) is None
         await apply(lane, offset, 1)
         await apply(zoned("+08:00"), offset, 2)
     finally:
-        receiver.sql("SET GLOBAL time_zone = %s", before["zone"])
+        await receiver.sql("SET GLOBAL time_zone = %s", before["zone"])
 
-    assert notes(receiver) == {"0", "8"}
-    assert receiver.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
+    assert await notes(receiver) == {"0", "8"}
+    assert await receiver.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
     with pytest.raises(DatabaseRefused, match="Nowhere/Land"):
         await zoned("Nowhere/Land").read(other_time_zone, budget_s=30)

@@ -18,10 +18,11 @@ from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.page.test_views import Scene
 from tests.integration.server.web.pages.test_views import served
 from tests.support.contract.pages import Page
+from tests.support.database.admin import named_rows
 from tests.support.processes.shell import Shell
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, outcome, platform_rows, receiver_variables, subscribe
+from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe
 from tests.support.sdk.runners import quick, running
 
 KEY = '<i>Order","17\\%&'
@@ -50,8 +51,8 @@ async def nothing(tx, event):
 async def test_an_order_gets_an_early_result_and_that_of_a_retry(
     tmp_path, node, api, client, credentials, receiver, platform_dsn
 ):
-    receiver.sql("CREATE TABLE orders (name VARCHAR(128) PRIMARY KEY, state TEXT, task_id TEXT)")
-    receiver.sql("INSERT INTO orders VALUES (%s, 'NEW', NULL)", KEY)
+    await receiver.sql("CREATE TABLE orders (name VARCHAR(128) PRIMARY KEY, state TEXT, task_id TEXT)")
+    await receiver.sql("INSERT INTO orders VALUES (%s, 'NEW', NULL)", KEY)
     subscription_id = await subscribe(api, event_types=["task.succeeded", "task.needs_review"])
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.admin, subscription_id=subscription_id
@@ -68,10 +69,10 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
     async with ReceiverProcess("consume", variables=variables | handler) as process, running(runner, client):
         first = (await client.submit("order.pay", 1, key=KEY, labels=LABELS)).task_id
         await process.logged(outcome("applied"))
-        assert receiver.sql("SELECT state, task_id FROM orders") == [{"state": "NEEDS_REVIEW", "task_id": None}]
+        assert await receiver.sql("SELECT state, task_id FROM orders") == [{"state": "NEEDS_REVIEW", "task_id": None}]
         second = (await client.retry_task("again", first)).task.task_id
         await process.logged(outcome("applied"), count=2)
-    assert receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}]
+    assert await receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}]
     code = (await client.get_task(first)).error_code
 
     last, old, absent = await ran(
@@ -98,23 +99,23 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("receiver.inbox.look.FEW", -1)  # too large to read: first Orbit answers, then the index
             await search(inbox)
-            platform_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)
-            receiver.sql(INDEX)
+            await named_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)
+            await receiver.sql(INDEX)
             await search(inbox)
 
 
 async def test_tasks_of_an_older_node_get_their_key_also_after_several_retries(client, platform_dsn):
-    def as_an_older_node():
-        platform_rows(platform_dsn, "UPDATE tasks SET operation_key = NULL WHERE task_id IN %s", ids)
+    async def as_an_older_node():
+        await named_rows(platform_dsn, "UPDATE tasks SET operation_key = NULL WHERE task_id IN %s", ids)
 
     ids = [(await client.submit("order.pay", 1, key="old")).task_id]
     for number in range(3):
-        as_an_older_node()
+        await as_an_older_node()
         assert [one.task_id for one in (await client.find_tasks("old")).tasks] == ids[:1]
         await client.cancel_task(ids[-1])
         events = [Event.parse(bytes(one)) for one in (await client.list_events(ids[-1])).events]
         assert [(one.key, one.retry_of) for one in events] == [("old", ids[-2] if number else None)] * 2
-        as_an_older_node()
+        await as_an_older_node()
         ids.append((await client.retry_task(f"again-{number}", ids[-1])).task.task_id)
     page = await client.find_tasks("old", limit=1)
     for rest in (
@@ -137,11 +138,11 @@ async def test_labels_are_bounded_and_part_of_the_content(client):
 
 async def test_keys_are_found_without_a_scan(client, receiver, platform_dsn):
     assert INDEX.split() == KEY_INDEX.split()
-    receiver.sql(INDEX)
+    await receiver.sql(INDEX)
     for number in range(3):
         await apply(nothing, make_event(key=str(number)), dsn=receiver.dsns.admin.render())
     handles = await asyncio.gather(*(client.submit("order.pay", 1, key=f"k{n}") for n in range(300)))
-    (row,) = platform_rows(platform_dsn, "SELECT * FROM tasks WHERE task_id = %s", handles[0].task_id)
+    (row,) = await named_rows(platform_dsn, "SELECT * FROM tasks WHERE task_id = %s", handles[0].task_id)
     given = row | {"key": "k0", "count": 9, "page": 9, "states": ["WAITING"], "at": row["created_at"]}
     given |= {"consumer_name": NAME, "member": '"key":"1","'}
 
@@ -159,28 +160,28 @@ async def test_keys_are_found_without_a_scan(client, receiver, platform_dsn):
 
 async def test_the_recipes_find_failures_and_late_commits(receiver):
     dsn = receiver.dsns.admin.render()
-    receiver.sql(SEEN)
+    await receiver.sql(SEEN)
     late = make_event(Raw(b"1e400"), state="FAILED", key=KEY, handler="order.pay", error_code="DECLINED")
     early = make_event()
     assert (early.key, early.handler, early.retry_of, early.labels) == (None, None, None, {})
 
-    def poll():
-        rows = receiver.sql(CHANGES)
+    async def poll():
+        rows = await receiver.sql(CHANGES)
         for row in rows:
-            receiver.sql("REPLACE INTO seen VALUES (%s, %s)", row["task_id"], row["task_version"])
+            await receiver.sql("REPLACE INTO seen VALUES (%s, %s)", row["task_id"], row["task_version"])
         return [row["task_id"] for row in rows]
 
     async def overtaken(tx, event):
         await apply(nothing, early, dsn=dsn)
-        assert poll() == [early.task_id]
+        assert await poll() == [early.task_id]
 
     await apply(overtaken, late, dsn=dsn, timeout_s=30)
-    times = {view["task_id"]: view["updated_at"] for view in receiver.views()}
+    times = {view["task_id"]: view["updated_at"] for view in await receiver.views()}
     assert times[late.task_id] < times[early.task_id]
-    assert [poll(), poll()] == [[late.task_id], []]
+    assert [await poll(), await poll()] == [[late.task_id], []]
     await apply(nothing, make_event(task_id=early.task_id, task_version=2), dsn=dsn)
-    assert poll() == [early.task_id]
-    found = [(row["task_key"], row["handler"], row["error_code"]) for row in receiver.sql(FAILURES)]
+    assert await poll() == [early.task_id]
+    found = [(row["task_key"], row["handler"], row["error_code"]) for row in await receiver.sql(FAILURES)]
     assert found == [(KEY, "order.pay", "DECLINED")]
 
 

@@ -17,9 +17,11 @@ from orbit.sdk import Credentials, HTTPError, InvalidConfiguration, OrbitError
 from receiver import Receiver
 from receiver.startup import DatabaseRefused
 from receiver.testing import apply, make_event
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.processes.waiting import eventually
 from tests.support.receiver import business, library
-from tests.support.receiver.process import cancelled_task, platform_rows, subscribe, until_deliveries
+from tests.support.receiver.process import cancelled_task, subscribe
 
 
 @pytest.fixture
@@ -44,7 +46,7 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
 ):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     before, called = process_state(), asyncio.Event()
 
     async def until_the_drain(transaction, event):
@@ -72,15 +74,15 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
             await asyncio.wait_for(called.wait(), 20)
             assert process_state() == before
         later = await cancelled_task(api)
-        await until_deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"], lambda _: len(receiver.views()) == 2)
+        await eventually(receiver.views, lambda views: len(views) == 2)
         assert await state["receiver"].problems() == {}
         assert (state["receiver"].running, second.running) == (True, False)
 
-    assert {row["consumer_name"]: row["task_id"] for row in receiver.views()} == {
+    assert {row["consumer_name"]: row["task_id"] for row in await receiver.views()} == {
         "second": drained,
         "task-result-view": later,
     }
-    assert receiver.sql("SELECT task_id, results FROM orders") == [{"task_id": drained, "results": 1}]
+    assert await receiver.sql("SELECT task_id, results FROM orders") == [{"task_id": drained, "results": 1}]
 
 
 async def test_what_is_wrong_at_the_start_is_raised(receiver, variables):
@@ -96,7 +98,7 @@ async def test_what_is_wrong_at_the_start_is_raised(receiver, variables):
     async with one:
         with pytest.raises(RuntimeError, match="already running"):
             await one.__aenter__()
-    receiver.sql("DROP TABLE receiver_inbox")
+    await receiver.sql("DROP TABLE receiver_inbox")
     with pytest.raises(DatabaseRefused):
         await one.__aenter__()
 
@@ -120,7 +122,7 @@ async def test_a_later_fatal_error_is_reported_and_raised(variables, credentials
     async with asyncio.timeout(40), Receiver(variables=variables) as watched:
         unwatched = await Receiver(variables=variables).__aenter__()
         revoke = "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = %s"
-        platform_rows(platform_dsn, revoke, credentials["credential_id"])
+        await named_rows(platform_dsn, revoke, credentials["credential_id"])
         with pytest.raises(OrbitError):
             await watched.wait()
         while unwatched.running:
@@ -164,14 +166,14 @@ async def test_a_tested_handler_shows_its_own_exception_and_leaves_nothing(recei
         await business.on_result(transaction, event)
         raise KeyError("total")
 
-    receiver.sql(business.TABLE)
+    await receiver.sql(business.TABLE)
     dsn, event = receiver.dsns.admin.render(), make_event(state="FAILED", task_version=2)
     with pytest.raises(KeyError, match="total") as raised:
         await apply(failing, event, dsn=dsn)
     assert raised.traceback[-1].name == "failing"
     assert await apply(business.on_result, event, dsn=dsn) == "applied"
     assert await apply(failing, make_event(task_id=event.task_id), dsn=dsn) == "stale"
-    assert receiver.sql("SELECT state, results FROM orders") == [{"state": "FAILED", "results": 1}]
+    assert await receiver.sql("SELECT state, results FROM orders") == [{"state": "FAILED", "results": 1}]
 
 
 def test_results_are_decoded_exactly_and_impossible_events_are_refused(page):

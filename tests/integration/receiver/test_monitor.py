@@ -76,7 +76,7 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         assert 1 <= metrics["receiver_commits_total"] <= 5
         assert metrics.families("receiver_") == documented("receiver_")
 
-        receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
+        await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
         async with asyncio.timeout(30):
             while (answer := await client.get("/readyz")).status_code == 200:
                 await asyncio.sleep(0.05)
@@ -87,7 +87,7 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         await process.logged(outcome("unavailable"))
         assert (await client.get("/readyz")).json()["checks"]["outage"].startswith("events cannot be stored")
         assert Scraped((await client.get("/metrics")).text)["receiver_outage"] == 1
-        receiver.sql("RENAME TABLE elsewhere TO receiver_inbox")
+        await receiver.sql("RENAME TABLE elsewhere TO receiver_inbox")
         await process.logged(message("database available again"))
         async with asyncio.timeout(30):
             while (await client.get("/readyz")).status_code != 200:

@@ -66,7 +66,7 @@ async def test_the_demo_says_that_it_could_not_print(
         variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.run)
         code, lines = await run(redirection, "cmd/receiver", "demo", "--log-level", "ERROR", variables=variables)
         assert (code, lines) == (1, [says])
-        assert receiver.view()["applied_events"] == 1
+        assert (await receiver.view())["applied_events"] == 1
 
 
 @WAYS

@@ -93,4 +93,4 @@ async def test_the_demo_without_one_of_its_permissions_ends_with_1_and_prints_no
     async with ReceiverProcess("demo", variables=variables) as process:
         assert await process.ended() == (1, "")
     assert process.noise[-1].startswith("error: HTTP 403 PERMISSION_DENIED")
-    assert receiver.inbox() == []
+    assert await receiver.inbox() == []

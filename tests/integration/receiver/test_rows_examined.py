@@ -43,9 +43,9 @@ async def nothing(transaction, event):
 
 async def test_the_cost_follows_the_work(receiver, variables):
     # As after a dump and its restore, for which the server writes the expression of by_task in its own way.
-    (shown,) = receiver.sql("SHOW CREATE TABLE receiver_inbox")
-    receiver.sql("DROP TABLE receiver_inbox")
-    receiver.sql(shown["Create Table"])
+    (shown,) = await receiver.sql("SHOW CREATE TABLE receiver_inbox")
+    await receiver.sql("DROP TABLE receiver_inbox")
+    await receiver.sql(shown["Create Table"])
     settings, lane = load_consume(variables), receiver.lane()
     queue_id, store = settings.credentials.queue_id, Store(lane, **settings.scope)
     # The last event to arrive has the lowest id, and its result names another task.
@@ -66,7 +66,7 @@ async def test_the_cost_follows_the_work(receiver, variables):
 
     async def measure(name):
         counts = {}
-        receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
+        await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
         look = Look(lane, **settings.scope)
         with examined(receiver, counts, "rebuild-view"):
             async with Reader(settings.dsn, task_id=TASK) as reader:
@@ -88,7 +88,7 @@ async def test_the_cost_follows_the_work(receiver, variables):
     grow(1200)
     large = await measure("large")
     assert all(large[name] <= small[name] + 20 for name in small), (small, large)
-    receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    await receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
     older = await measure("older")
     assert len(older) == 4
     assert min(older.values()) > 1600, older

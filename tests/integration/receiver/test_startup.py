@@ -6,12 +6,12 @@ import asyncio
 from typing import TYPE_CHECKING
 
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.mysql.errors import NotCommitted
 from receiver.inbox.groups import GroupedStore
 from receiver.startup import DatabaseRefused, check_again, check_at_start
 from tests.support.database.servers import receiver_accounts
-from tests.support.logs import own_logs
 from tests.support.receiver.bench import Bench, bench
 from tests.support.wire.events import an_event, an_id
 
@@ -66,7 +66,7 @@ async def test_what_init_made_is_accepted_with_the_run_time_account(receiver: Be
 async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_outage(
     receiver: Bench, change: str, problem: str
 ) -> None:
-    receiver.sql(change)
+    await receiver.sql(change)
     for check in (check_at_start, check_again):
         with pytest.raises(DatabaseRefused) as raised:
             await check(receiver.lane())
@@ -74,19 +74,21 @@ async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_out
 
 
 async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(receiver: Bench) -> None:
-    receiver.sql("CREATE TABLE consumers (name VARCHAR(64) COLLATE utf8mb4_0900_bin PRIMARY KEY)")
-    receiver.sql("ALTER TABLE receiver_inbox ADD CONSTRAINT fk FOREIGN KEY (consumer_name) REFERENCES consumers (name)")
+    await receiver.sql("CREATE TABLE consumers (name VARCHAR(64) COLLATE utf8mb4_0900_bin PRIMARY KEY)")
+    await receiver.sql(
+        "ALTER TABLE receiver_inbox ADD CONSTRAINT fk FOREIGN KEY (consumer_name) REFERENCES consumers (name)"
+    )
     with pytest.raises(DatabaseRefused, match="receiver_inbox foreign key is fk, needed: none"):
         await check_at_start(receiver.lane())
     await check_again(receiver.lane())
 
 
 async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiver: Bench) -> None:
-    receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
-    receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
+    await receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
+    await receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
     await check_again(receiver.lane())
     await receiver.store().rehearse()
-    with own_logs() as logs:
+    with capture_logs() as logs:
         await check_at_start(receiver.lane(receiver.dsns.admin))
     (line,) = logs
     assert (line["log_level"], line["found"]) == (
@@ -101,7 +103,9 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
     accounts = receiver_accounts(own_mysql, own_mysql.create_database("receiver"))
     async with bench(accounts) as receiver:
         await check_at_start(receiver.lane())
-        receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2, sync_binlog = 0, max_allowed_packet = 1048576")
+        await receiver.sql(
+            "SET GLOBAL innodb_flush_log_at_trx_commit = 2, sync_binlog = 0, max_allowed_packet = 1048576"
+        )
         with pytest.raises(DatabaseRefused) as raised:
             await check_at_start(receiver.lane())
     assert "; ".join(map(str, raised.value.problems)) == (
@@ -112,7 +116,7 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
 
 async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(receiver: Bench) -> None:
     await receiver.store().rehearse()
-    assert receiver.inbox() == receiver.views() == []
+    assert await receiver.inbox() == await receiver.views() == []
 
 
 @pytest.mark.parametrize(
@@ -126,24 +130,24 @@ async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(r
 )
 async def test_a_rehearsal_meets_whatever_an_event_would_meet(receiver: Bench, change: str, errno: int) -> None:
     run = receiver.dsns.run
-    receiver.sql(change.format(database=run.database, user=run.user))
+    await receiver.sql(change.format(database=run.database, user=run.user))
     with pytest.raises(NotCommitted) as raised:
         await receiver.store().rehearse()
     assert raised.value.errno == errno
 
 
 async def test_a_rehearsal_sends_each_statement_of_an_event_alone_and_in_a_group(receiver: Bench) -> None:
-    def shapes() -> set[str]:
+    async def shapes() -> set[str]:
         digests = "SELECT DIGEST_TEXT FROM performance_schema.events_statements_summary_by_digest"
-        rows = receiver.sql(f"{digests} WHERE SCHEMA_NAME = DATABASE()")
+        rows = await receiver.sql(f"{digests} WHERE SCHEMA_NAME = DATABASE()")
         return {row["DIGEST_TEXT"] for row in rows if "`receiver_" in row["DIGEST_TEXT"]}
 
-    receiver.sql("TRUNCATE performance_schema.events_statements_summary_by_digest")
+    await receiver.sql("TRUNCATE performance_schema.events_statements_summary_by_digest")
     await receiver.store().rehearse()
-    rehearsed = shapes()
+    rehearsed = await shapes()
     receiver.kind = GroupedStore
     store = receiver.store()
     await asyncio.gather(*(store.apply(an_event(number, task_id=an_id(number, kind="f"))) for number in (1, 2)))
     for number, version in ((3, 2), (4, 1), (4, 1)):
         await store.apply(an_event(number, version=version))
-    assert shapes() == rehearsed != set()
+    assert await shapes() == rehearsed != set()

@@ -14,15 +14,10 @@ from orbit import tracing
 from orbit.protocol.json.values import new_id
 from orbit.sdk import Credentials, OrbitClient, Secret, WorkerFailure
 from receiver.handler import call_handler
+from tests.support.database.admin import named_rows
 from tests.support.platform.clients import task
 from tests.support.platform.spans import Spans, recording, span_id
-from tests.support.receiver.process import (
-    ReceiverProcess,
-    outcome,
-    platform_rows,
-    receiver_variables,
-    subscribe,
-)
+from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe
 from tests.support.sdk.runners import at_work, ended, quick, running
 from tests.support.wire.events import an_event
 
@@ -89,7 +84,7 @@ async def test_one_trace_goes_from_submit_through_the_handler_to_the_receivers_c
     assert [span["kind"].partition(".")[2] for span in everything] == [
         *("PRODUCER", "CONSUMER", "INTERNAL", "CONSUMER", "CLIENT")
     ]
-    (event,) = platform_rows(
+    (event,) = await named_rows(
         platform_dsn, "SELECT event_id, event FROM events WHERE task_id = %s AND task_version = 4", submitted.task_id
     )
     assert "traceparent" not in event["event"]
@@ -128,7 +123,7 @@ async def test_submissions_that_share_a_request_keep_their_own_traces(
         traces = dict(await asyncio.gather(*(submit(client) for _ in range(8))))
         with spans.tracer.start_as_current_span("orders"):
             many = await client.submit_many([(new_id(), task(client)) for _ in range(2)])
-    rows = platform_rows(
+    rows = await named_rows(
         platform_dsn, "SELECT task_id, trace_context FROM tasks WHERE queue_id = %s", credentials["queue_id"]
     )
     found = {row["task_id"]: row["trace_context"].split("-")[1] for row in rows}
@@ -170,7 +165,7 @@ async def test_a_task_keeps_a_valid_context_and_no_other_refuses_it(
     submitted = await api.submit()
     assert submitted.status_code == 201, submitted.text
     task_id = submitted.json()["task"]["task_id"]
-    rows = platform_rows(platform_dsn, "SELECT trace_context FROM tasks WHERE task_id = %s", task_id)
+    rows = await named_rows(platform_dsn, "SELECT trace_context FROM tasks WHERE task_id = %s", task_id)
     assert rows == [{"trace_context": kept}]
 
 

@@ -13,7 +13,8 @@ from orbit.server.lookout import Lookout
 from orbit.server.records.news import TASKS
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import queue_key, subscription_key
-from tests.support.platform.deliveries import Shop, fresh_platform, open_node, proofs
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import Shop, open_node, proofs
 from tests.support.platform.nodes import Api, running_node
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Workshop

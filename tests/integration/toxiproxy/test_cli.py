@@ -80,16 +80,16 @@ def committer(number: int, code: int = 0) -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize("end", ["fin", "rst"])
-def test_the_ok_is_dropped_and_this_is_reported(table: Table, end: str) -> None:
+async def test_the_ok_is_dropped_and_this_is_reported(table: Table, end: str) -> None:
     number = table.fresh()
     done = run(table, "--fault", "drop-commit-ok", "--end", end, command=committer(number, 7))
     assert (done.returncode, done.stdout) == (7, "lost 2013\n")
     assert "MySQL has committed and answers OK; DropCommitOk fired: the OK is dropped" in done.stderr
     assert "plain text only" in done.stderr
-    assert table.has(number)
+    assert await table.has(number)
 
 
-def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
+async def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
     number = table.fresh()
     began = time.monotonic()
     done = run(table, "--fault", "delay-commit-ok", "--delay-ms", "700", command=committer(number))
@@ -97,7 +97,7 @@ def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
     assert time.monotonic() - began >= 0.7
     assert "MySQL has committed and answers OK; DelayCommitOk fired: the OK is held" in done.stderr
     assert done.stderr.splitlines()[-1].endswith("what was held is delivered")
-    assert table.has(number)
+    assert await table.has(number)
 
 
 @pytest.mark.parametrize(
@@ -134,12 +134,14 @@ MYSQL = [
 @pytest.mark.parametrize(
     ("options", "said", "there"), MYSQL, ids=lambda value: value[0] if isinstance(value, tuple) else ""
 )
-def test_each_fault_of_mysql_can_be_chosen(table: Table, options: tuple[str, ...], said: str, there: bool) -> None:
+async def test_each_fault_of_mysql_can_be_chosen(
+    table: Table, options: tuple[str, ...], said: str, there: bool
+) -> None:
     number = table.fresh()
     done = run(table, "--fault", *options, command=committer(number))
     assert f"fired: {CHOICES[options[0]].happens}" in done.stderr
     assert done.stdout.strip() == said
-    assert table.has(number) is there
+    assert await table.has(number) is there
 
 
 @pytest.mark.parametrize("fault", ["silent-connect", "dark-link"])
@@ -212,7 +214,7 @@ def needed(name: str) -> Options:
     return Options(**{option: value for option, value in given.items() if option in CHOICES[name].needs})
 
 
-def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
+async def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
     number = table.fresh()
     done = run(table, "--fault", "cut-before-commit", command=committer(number))
     assert (done.returncode, done.stdout) == (0, "lost 2013\n")
@@ -220,7 +222,7 @@ def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
         "the client sends COMMIT in an open transaction;"
         " CutBeforeCommit fired: COMMIT is dropped, and MySQL never sees it" in done.stderr
     )
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 def test_a_command_that_a_signal_killed_has_the_shells_exit_code(table: Table) -> None:
@@ -228,12 +230,12 @@ def test_a_command_that_a_signal_killed_has_the_shells_exit_code(table: Table) -
     assert (done.returncode, done.stdout) == (137, "lost 2013\n")
 
 
-def test_a_fault_that_never_fired_is_a_failure(table: Table) -> None:
+async def test_a_fault_that_never_fired_is_a_failure(table: Table) -> None:
     number = table.fresh()
     done = run(table, "--fault", "drop-commit-ok", "--nth", "2", command=committer(number))
     assert (done.returncode, done.stdout) == (1, "committed\n")
     assert "drop-commit-ok did not occur" in done.stderr.splitlines()[-1]
-    assert table.has(number)
+    assert await table.has(number)
 
 
 def test_what_cannot_be_judged_is_a_failure(table: Table) -> None:

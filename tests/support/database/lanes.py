@@ -12,7 +12,8 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
+from tests.support.processes.waiting import eventually
 from toxiproxy import MySQLProxy
 
 if TYPE_CHECKING:
@@ -99,35 +100,34 @@ class LaneBench:
         self._stack.push_async_callback(lane.close)
         return lane
 
-    def sql(self, text: str, *values: Any) -> list[tuple[Any, ...]]:
+    async def sql(self, text: str, *values: Any) -> list[tuple[Any, ...]]:
         """Run a statement as the administrator on a separate connection, commit it, and return its rows."""
-        with admin_cursor(self.admin) as cursor:
-            cursor.execute(text, values or None)
-            return list(cursor.fetchall())
+        return await admin.sql(self.admin, text, *values)
 
-    def ids(self) -> list[str]:
+    async def ids(self) -> list[str]:
         """The rows that another connection sees."""
-        return [row[0] for row in self.sql("SELECT id FROM t ORDER BY id")]
+        return [row[0] for row in await self.sql("SELECT id FROM t ORDER BY id")]
 
-    def kill(self, connection_id: int, *, what: str = "CONNECTION") -> None:
+    async def kill(self, connection_id: int, *, what: str = "CONNECTION") -> None:
         """KILL CONNECTION or KILL QUERY."""
-        self.sql(f"KILL {what} {connection_id:d}")
+        await self.sql(f"KILL {what} {connection_id:d}")
 
     async def waits_for_lock(self, connection_id: int) -> None:
         """Return as soon as this session waits for a row lock."""
-        await until(
-            lambda: bool(
-                self.sql(
-                    "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.threads t"
-                    " ON t.thread_id = w.requesting_thread_id WHERE t.processlist_id = %s",
-                    connection_id,
-                )
+        await eventually(
+            lambda: self.sql(
+                "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.threads t"
+                " ON t.thread_id = w.requesting_thread_id WHERE t.processlist_id = %s",
+                connection_id,
             )
         )
 
     async def gone(self, connection_id: int) -> None:
         """Return as soon as the server has ended this session and its transaction."""
-        await until(lambda: not self.sql("SELECT 1 FROM performance_schema.processlist WHERE id = %s", connection_id))
+        await eventually(
+            lambda: self.sql("SELECT 1 FROM performance_schema.processlist WHERE id = %s", connection_id),
+            lambda rows: not rows,
+        )
 
 
 @asynccontextmanager
@@ -173,7 +173,7 @@ async def lane_bench(server: MySQLServer) -> AsyncIterator[LaneBench]:
     async with AsyncExitStack() as stack:
         stack.callback(server.drop_database, database)
         bench = LaneBench(server.create_account(database, PRIVILEGES), database.admin, stack)
-        bench.sql(TABLE)
+        await bench.sql(TABLE)
         yield bench
 
 

@@ -8,9 +8,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import aiomysql
-import pymysql
 import pytest
 from pymysql.err import OperationalError
+
+from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -24,9 +26,9 @@ DEADLINE_S: Final = 10.0
 class Table:
     """The table `t (id INT PRIMARY KEY)` in a database of its own."""
 
-    def __init__(self, admin: DSN) -> None:
-        self.dsn = admin
-        self.host, self.port = admin.hosts[0]
+    def __init__(self, dsn: DSN) -> None:
+        self.dsn = dsn
+        self.host, self.port = dsn.hosts[0]
         self._ids = itertools.count(1)
 
     def options(self, port: int | None = None) -> dict[str, Any]:
@@ -34,41 +36,29 @@ class Table:
         host = self.host if port is None else "127.0.0.1"
         return {"host": host, "port": port or self.port, "user": self.dsn.user, "password": self.dsn.password}
 
-    def create(self) -> None:
-        """Make the table."""
-        self.run("CREATE TABLE t (id INT PRIMARY KEY)")
-
-    def run(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
+    async def run(self, statement: str, *arguments: object) -> list[tuple[Any, ...]]:
         """Run one statement without the proxy."""
-        connection = pymysql.connect(
-            database=self.dsn.database, autocommit=True, read_timeout=DEADLINE_S, **self.options()
-        )
-        try:
-            with connection.cursor() as cursor:
-                cursor.execute(statement, arguments)
-                return list(cursor.fetchall())
-        finally:
-            connection.close()
+        return await admin.sql(self.dsn, statement, *arguments)
 
     def fresh(self) -> int:
         """An id that no row has."""
         return next(self._ids)
 
-    def has(self, number: int) -> bool:
+    async def has(self, number: int) -> bool:
         """Whether a second, direct connection sees the row."""
-        return bool(self.run("SELECT 1 FROM t WHERE id = %s", number))
+        return bool(await self.run("SELECT 1 FROM t WHERE id = %s", number))
 
     async def until_thread_ends(self, thread_id: int) -> None:
         """Wait until MySQL has ended a session and rolled back its transaction."""
         async with asyncio.timeout(DEADLINE_S):
-            while self.run("SELECT 1 FROM performance_schema.threads WHERE processlist_id = %s", thread_id):
+            while await self.run("SELECT 1 FROM performance_schema.threads WHERE processlist_id = %s", thread_id):
                 await asyncio.sleep(0.01)
 
     async def until_nobody_is_connected(self) -> None:
         """Wait until MySQL has no session that uses this database."""
         others = "SELECT 1 FROM performance_schema.processlist WHERE db = %s AND id <> CONNECTION_ID()"
         async with asyncio.timeout(DEADLINE_S):
-            while self.run(others, self.dsn.database):
+            while await self.run(others, self.dsn.database):
                 await asyncio.sleep(0.01)
 
     async def until_a_lock_is_waited_for(self) -> None:
@@ -76,7 +66,7 @@ class Table:
         waits = "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l ON"
         waits += " l.engine_lock_id = w.requesting_engine_lock_id WHERE l.object_schema = %s"
         async with asyncio.timeout(DEADLINE_S):
-            while not self.run(waits, self.dsn.database):
+            while not await self.run(waits, self.dsn.database):
                 await asyncio.sleep(0.01)
 
     @asynccontextmanager
@@ -114,7 +104,7 @@ async def query(connection: aiomysql.Connection, statement: str) -> None:
 def table(mysql: MySQLServer) -> Iterator[Table]:
     """A table for one module's tests of the proxy."""
     database = mysql.create_database("toxiproxy")
-    table = Table(database.admin)
-    table.create()
-    yield table
+    with admin_cursor(database.admin) as cursor:
+        cursor.execute("CREATE TABLE t (id INT PRIMARY KEY)")
+    yield Table(database.admin)
     mysql.drop_database(database)

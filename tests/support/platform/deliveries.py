@@ -6,7 +6,6 @@ Tests that move leases into the past, or count what a sweeper did, need a databa
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,9 +20,7 @@ from orbit.protocol.events.verdicts import Verdict
 from orbit.protocol.http.tasks import CreateSubscription, EventType, SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
-from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.platform import Platform
-from orbit.server.records.migrate import migrate
 from orbit.server.run.bootstrap import bootstrap
 from orbit.server.services import access
 from orbit.server.services.events import deliveries, subscriptions
@@ -32,11 +29,10 @@ from orbit.server.services.tasks import submit
 from orbit.server.wake import Wake
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Sequence
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
     from orbit.server.services.access import Caller
 
 BUDGET_S = 10.0
@@ -51,18 +47,6 @@ class Row(NamedTuple):
     attempt_budget: int
     epoch: int
     in_window: int
-
-
-@contextmanager
-def fresh_platform(mysql: MySQLServer) -> Iterator[DSN]:
-    """A migrated platform database for this test only."""
-    database = mysql.create_database("deliveries")
-    try:
-        dsn = mysql.create_account(database, PLATFORM_PRIVILEGES)
-        migrate(dsn)
-        yield dsn
-    finally:
-        mysql.drop_database(database)
 
 
 def open_node(dsn: DSN, *, lanes: int = 4, limits: Limits | None = None) -> Platform:

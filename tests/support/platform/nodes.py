@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 import sys
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +24,6 @@ from orbit.server.run.bootstrap import bootstrap
 from orbit.server.run.serve import listener, server
 from orbit.server.wake import Wake
 from tests.support.checkout import ROOT
-from tests.support.logs import background
 from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
@@ -104,13 +103,10 @@ async def unswept_node(
         yield node
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 async def node(platform_dsn: DSN) -> AsyncIterator[Node]:
-    """A node in this process that uses the session's platform database. A test that would disturb it must run its own
-    node."""
-    async with AsyncExitStack() as stack:
-        with background():
-            running = await stack.enter_async_context(running_node(platform_dsn))
+    """A node in this process for one test file. A test that would disturb it must run its own node."""
+    async with running_node(platform_dsn) as running:
         yield running
 
 

@@ -7,10 +7,12 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
+
+T = TypeVar("T")
 
 DEADLINE_S = 30.0
 _POLL_S = 0.02
@@ -29,6 +31,17 @@ async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
             await asyncio.sleep(_POLL_S)
+
+
+async def eventually(
+    read: Callable[[], Awaitable[T]], holds: Callable[[T], object] = bool, *, within_s: float = DEADLINE_S
+) -> T:
+    """Read a value until it meets the condition, and return it. After the deadline, fail with the last one."""
+    deadline = time.monotonic() + within_s
+    while not holds(value := await read()):
+        assert time.monotonic() < deadline, f"after {within_s:.0f} s it is still {value!r}"
+        await asyncio.sleep(_POLL_S)
+    return value
 
 
 def is_alive(pid: int) -> bool:

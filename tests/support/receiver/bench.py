@@ -12,10 +12,10 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
-from orbit.sandbox.mysql.server import admin_cursor
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.store import Store
 from receiver.install import init
+from tests.support.database import admin
 from tests.support.receiver.company import STRANGER, InCompany
 from tests.support.wire.events import QUEUE
 
@@ -70,28 +70,25 @@ class Bench:
         self._stack.push_async_callback(store.close, within_s=0)
         return store
 
-    def sql(self, text: str, *values: Any) -> list[dict[str, Any]]:
+    async def sql(self, text: str, *values: Any) -> list[dict[str, Any]]:
         """Run a statement as the administrator on a separate connection, commit it, and return its rows."""
-        with admin_cursor(self.dsns.admin) as cursor:
-            cursor.execute(text, values or None)
-            names = [column[0] for column in cursor.description or ()]
-            return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
+        return await admin.named_rows(self.dsns.admin, text, *values)
 
-    def inbox(self) -> list[dict[str, Any]]:
+    async def inbox(self) -> list[dict[str, Any]]:
         """All inbox rows that another connection sees, sorted by event id."""
-        return self._rows("receiver_inbox", "event_id")
+        return await self._rows("receiver_inbox", "event_id")
 
-    def views(self) -> list[dict[str, Any]]:
+    async def views(self) -> list[dict[str, Any]]:
         """All views that another connection sees, sorted by task id."""
-        return self._rows("receiver_task_views", "task_id")
+        return await self._rows("receiver_task_views", "task_id")
 
-    def _rows(self, table: str, identity: str) -> list[dict[str, Any]]:
+    async def _rows(self, table: str, identity: str) -> list[dict[str, Any]]:
         order = f"consumer_name, queue_id, {identity}"
-        return self.sql(f"SELECT * FROM {table} WHERE consumer_name <> %s ORDER BY {order}", STRANGER)
+        return await self.sql(f"SELECT * FROM {table} WHERE consumer_name <> %s ORDER BY {order}", STRANGER)
 
-    def view(self) -> dict[str, Any]:
+    async def view(self) -> dict[str, Any]:
         """The only view."""
-        (view,) = self.views()
+        (view,) = await self.views()
         return view
 
     @asynccontextmanager
@@ -117,17 +114,17 @@ class Bench:
     async def until_waiting(self, count: int) -> None:
         """Wait until `count` transactions of this database wait for a row lock, for at most 10 s."""
         async with asyncio.timeout(10):
-            while self.waiting() < count:
+            while await self.waiting() < count:
                 await asyncio.sleep(0.01)
 
-    def waiting(self) -> int:
+    async def waiting(self) -> int:
         """The number of transactions of this database that wait for a row lock."""
-        count: int = self.sql(_WAITING)[0]["waiting"]
+        count: int = (await self.sql(_WAITING))[0]["waiting"]
         return count
 
-    def applied_flags(self) -> dict[str, int]:
+    async def applied_flags(self) -> dict[str, int]:
         """The column `applied` of all inbox rows, by event id."""
-        return {row["event_id"]: row["applied"] for row in self.inbox()}
+        return {row["event_id"]: row["applied"] for row in await self.inbox()}
 
 
 @asynccontextmanager

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from orbit.protocol.json.values import new_id
-from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
 from tests.support.wire.events import QUEUE
 
 if TYPE_CHECKING:
@@ -158,17 +158,9 @@ async def cancelled_task(api: Api) -> str:
     return task_id
 
 
-def platform_rows(platform: DSN, text: str, *values: Any) -> list[dict[str, Any]]:
-    """Rows of a query over the platform's own database."""
-    with admin_cursor(platform) as cursor:
-        cursor.execute(text, values or None)
-        names = [column[0] for column in cursor.description or ()]
-        return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()]
-
-
-def deliveries(platform: DSN, subscription_id: str) -> list[dict[str, Any]]:
+async def deliveries(platform: DSN, subscription_id: str) -> list[dict[str, Any]]:
     """A subscription's deliveries with their task ids, oldest first."""
-    return platform_rows(
+    return await named_rows(
         platform,
         "SELECT d.*, e.task_id FROM deliveries AS d JOIN events AS e USING (event_id)"
         " WHERE d.subscription_id = %s ORDER BY d.created_at, d.delivery_id",
@@ -187,7 +179,7 @@ async def until_deliveries(
     rows: list[dict[str, Any]] = []
     try:
         async with asyncio.timeout(within_s):
-            while not condition(rows := deliveries(platform, subscription_id)):
+            while not condition(rows := await deliveries(platform, subscription_id)):
                 await asyncio.sleep(0.05)
     except TimeoutError:
         raise AssertionError(f"the deliveries did not match in time: {rows}") from None

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, Unavailable
@@ -17,7 +18,6 @@ from receiver.deliveries import Receiver
 from receiver.inbox.outcome import Applied, EventConflict, EventRefused, Outcome, VersionConflict
 from receiver.inbox.settle import Undecided
 from receiver.outage import Outage
-from tests.support.logs import own_logs
 from tests.support.receiver.scripted_store import DENIED, DOUBT, LOST, LOWERED, REFUSED, SILENT, TOO_LONG, Scripted
 from tests.support.wire.events import TASK, an_event, an_id
 
@@ -56,7 +56,7 @@ async def one(receiver, given):
 async def handle(receiver: Receiver) -> tuple[BaseException | None, list[Any]]:
     """Handle one delivery: what was raised, and the lines that end the event."""
     raised: BaseException | None = None
-    with own_logs() as lines:
+    with capture_logs() as lines:
         try:
             async with asyncio.timeout(10):
                 await one(receiver, delivery())
@@ -155,7 +155,7 @@ async def test_a_database_that_cannot_be_used_pauses_the_consumer(
 @pytest.mark.parametrize("failure", [REFUSED, LOST, DENIED])
 async def test_an_outage_is_said_once_however_many_events_were_in_hand(failure: Exception) -> None:
     receiver = receiver_of(Scripted(*[failure] * 9))
-    with own_logs() as lines:
+    with capture_logs() as lines:
         for _ in range(3):
             with pytest.raises(Unavailable):
                 await one(receiver, delivery())
@@ -200,7 +200,7 @@ async def test_a_doubt_at_a_drain_stays_unacknowledged_without_a_pause() -> None
 async def test_a_cancelled_handler_says_what_became_of_its_event(answers: list[Exception], word: str) -> None:
     script = Scripted(*answers)
     receiver = receiver_of(script)
-    with own_logs() as lines:
+    with capture_logs() as lines:
         task = asyncio.ensure_future(one(receiver, delivery()))
         async with asyncio.timeout(10):
             while len(script.budgets) <= len(answers):
@@ -242,7 +242,7 @@ async def test_a_store_is_free_again_whatever_became_of_its_event() -> None:
 
 async def test_an_event_that_the_sdk_could_not_accept_is_counted_and_said_loudly() -> None:
     receiver = receiver_of(Scripted())
-    with own_logs() as lines:
+    with capture_logs() as lines:
         receiver.invalid(
             InvalidDelivery(
                 delivery_id="d" * 32,
@@ -278,7 +278,7 @@ async def test_a_defect_in_the_store_is_logged_without_its_text():
         async def apply_set(self, events, decided, **_):
             decided([0], ValueError("hidden"))
 
-    with own_logs() as lines, pytest.raises(ValueError, match="hidden"):
+    with capture_logs() as lines, pytest.raises(ValueError, match="hidden"):
         await one(receiver_of(Defective()), delivery())
     assert "ValueError" in lines[0]["reason"]
     assert "hidden" not in str(lines)

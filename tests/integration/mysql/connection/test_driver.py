@@ -15,11 +15,11 @@ from tests.support.database.lanes import PATIENCE_S, LaneBench, inserting
 @pytest.mark.parametrize("plugin", ["caching_sha2_password", "sha256_password"])
 @pytest.mark.parametrize("password", ["pässwort", "密码"])
 async def test_a_password_is_sent_as_utf_8(bench: LaneBench, password: str, plugin: str, mode: SSLMode) -> None:
-    bench.sql(f"ALTER USER %s IDENTIFIED WITH {plugin} BY %s", bench.dsn.user, password)
+    await bench.sql(f"ALTER USER %s IDENTIFIED WITH {plugin} BY %s", bench.dsn.user, password)
     dsn = replace(bench.dsn, password=password, ssl=SSLOptions(mode=mode))
     for login in ("full", "cached"):
         await bench.lane(dsn=dsn).run(inserting(login), budget_s=PATIENCE_S)
-    assert bench.ids() == ["cached", "full"]
+    assert await bench.ids() == ["cached", "full"]
 
 
 @pytest.mark.parametrize("name", ["TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT"])
@@ -28,4 +28,4 @@ async def test_each_tcp_option_is_optional(bench: LaneBench, monkeypatch: pytest
     await bench.lane().run(inserting("refused"), budget_s=PATIENCE_S)
     monkeypatch.delattr(socket, name)
     await bench.lane().run(inserting("unknown"), budget_s=PATIENCE_S)
-    assert bench.ids() == ["refused", "unknown"]
+    assert await bench.ids() == ["refused", "unknown"]

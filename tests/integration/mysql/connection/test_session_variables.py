@@ -21,6 +21,7 @@ from orbit.server.records.migrate import migrate
 from orbit.server.run.startup import check_server_of
 from tests.integration.examples.test_runner import run
 from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
 from tests.support.database.lanes import closing
 from tests.support.database.servers import receiver_accounts
 from tests.support.database.session_variables import HARMLESS, names, worsen
@@ -29,7 +30,6 @@ from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     message,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -116,9 +116,9 @@ async def test_the_worst_defaults_lose_nothing(tmp_path: Path, own_mysql: MySQLS
             assert await process.ended() == (0, "")
         listed = (await api.http.get("/v1/subscriptions")).json()["subscriptions"]
     assert {one["subscription_id"] for one in listed} == set(subscriptions)
-    counted = platform_rows(dsn, "SELECT subscription_id, COUNT(*) AS n FROM deliveries GROUP BY subscription_id")
+    counted = await named_rows(dsn, "SELECT subscription_id, COUNT(*) AS n FROM deliveries GROUP BY subscription_id")
     assert {row["subscription_id"]: row["n"] for row in counted} == dict.fromkeys(subscriptions, len(tasks))
-    views = platform_rows(accounts.admin, "SELECT task_id, applied_events, result FROM receiver_task_views")
+    views = await named_rows(accounts.admin, "SELECT task_id, applied_events, result FROM receiver_task_views")
     assert {view["task_id"] for view in views} == tasks
     assert {view["applied_events"] for view in views} == {1}
     assert [json.loads(view["result"]) for view in views if view["result"]] == [{"text": "SAFE RETRY"}]

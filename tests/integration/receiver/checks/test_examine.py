@@ -122,24 +122,24 @@ async def test_each_damage_is_found_and_repaired_from_the_inbox_if_it_has_what_i
     await fill(receiver)
     assert await found(receiver) == set()
     assert await mended(receiver) == (0, 0)
-    good = receiver.views()
+    good = await receiver.views()
     tables = ("receiver_inbox", "receiver_task_views")
     for table in tables:
-        receiver.sql(f"CREATE TABLE good_{table} AS SELECT * FROM {table}")
+        await receiver.sql(f"CREATE TABLE good_{table} AS SELECT * FROM {table}")
     for name, (damage, expected) in (REPAIRED | LEFT).items():
-        receiver.sql(damage)
+        await receiver.sql(damage)
         assert await found(receiver) == expected, name
         changed, left = await mended(receiver)
         if name in REPAIRED:
             assert changed > 0, name
             assert (left, await found(receiver)) == (0, set()), name
             if "deleted" not in name:
-                assert [content(view) for view in receiver.views()] == [content(view) for view in good], name
+                assert [content(view) for view in await receiver.views()] == [content(view) for view in good], name
         else:
             assert (changed, await found(receiver)) == (0, expected), name
         for table in tables:
-            receiver.sql(f"TRUNCATE TABLE {table}")
-            receiver.sql(f"INSERT INTO {table} SELECT * FROM good_{table}")
+            await receiver.sql(f"TRUNCATE TABLE {table}")
+            await receiver.sql(f"INSERT INTO {table} SELECT * FROM good_{table}")
 
 
 def content(view: dict[str, object]) -> dict[str, object]:
@@ -149,7 +149,7 @@ def content(view: dict[str, object]) -> dict[str, object]:
 
 async def test_one_task_is_rebuilt_alone(receiver: Bench) -> None:
     await fill(receiver)
-    receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
+    await receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
     assert await mended(receiver, task_id=ONE) == (1, 0)
     assert {task for _, task, _ in await found(receiver)} == {SEVERAL, BIG}
 
@@ -160,7 +160,7 @@ async def test_more_tasks_with_several_events_than_are_counted_at_a_time(receive
         for version in (1, 2):
             await store.apply(an_event(10 * number + version, task_id=an_id(number, kind="c"), version=version))
     assert await found(receiver, counted=1) == set()
-    receiver.sql(f"DELETE FROM receiver_inbox WHERE event_id IN ('{an_id(11)}', '{an_id(61)}')")
+    await receiver.sql(f"DELETE FROM receiver_inbox WHERE event_id IN ('{an_id(11)}', '{an_id(61)}')")
     expected: Found = {("count_wrong", an_id(number, kind="c"), None) for number in (1, 6)}
     assert await found(receiver, counted=1) == expected
 
@@ -202,5 +202,5 @@ async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repai
     assert looks > 2
     assert (await mended(receiver))[1] == 0
     assert await found(receiver) == set()
-    assert {(view["task_version"], view["state"]) for view in receiver.views()} == {(versions, "SUCCEEDED")}
-    assert len(receiver.inbox()) == len(events)
+    assert {(view["task_version"], view["state"]) for view in await receiver.views()} == {(versions, "SUCCEEDED")}
+    assert len(await receiver.inbox()) == len(events)

@@ -40,8 +40,8 @@ async def test_a_receiver_that_can_start_has_no_problems(receiver: Bench, variab
 async def test_several_problems_are_found_at_once(receiver: Bench, variables: dict[str, str], api: Api) -> None:
     run = receiver.dsns.run
     await cancelled_task(api)
-    receiver.sql("ALTER TABLE receiver_inbox ADD UNIQUE KEY too_much (event_sha256)")
-    receiver.sql(f"REVOKE UPDATE ON `{run.database}`.* FROM %s@'%%'", run.user)
+    await receiver.sql("ALTER TABLE receiver_inbox ADD UNIQUE KEY too_much (event_sha256)")
+    await receiver.sql(f"REVOKE UPDATE ON `{run.database}`.* FROM %s@'%%'", run.user)
     problems = await found(variables | {"ORBIT_SUBSCRIPTION_ID": "0" * 32})
     assert [(state, check) for state, check, _ in problems] == [
         ("ok", "settings"),
@@ -76,18 +76,18 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     run = receiver.dsns.run
     role = f"{run.user}role"
     await api.http.post(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}/pause")
-    receiver.sql("ALTER TABLE receiver_inbox ADD KEY by_date (accepted_at)")
-    receiver.sql("CREATE TABLE old_orders (id INT) ENGINE = MyISAM")
+    await receiver.sql("ALTER TABLE receiver_inbox ADD KEY by_date (accepted_at)")
+    await receiver.sql("CREATE TABLE old_orders (id INT) ENGINE = MyISAM")
     variables["RECEIVER_HANDLER"] = "tests.support.receiver.business:on_result"
-    receiver.sql(f"CREATE ROLE `{role}`")
+    await receiver.sql(f"CREATE ROLE `{role}`")
     try:
-        receiver.sql(f"GRANT DELETE, DROP ON `{run.database}`.* TO `{role}`")
+        await receiver.sql(f"GRANT DELETE, DROP ON `{run.database}`.* TO `{role}`")
         with admin_cursor(receiver.dsns.admin) as cursor:
             cursor.execute(f"GRANT `{role}` TO %s@'%%'", (run.user,))
             cursor.execute(f"SET DEFAULT ROLE `{role}` TO %s@'%%'", (run.user,))
         warnings = [(check, detail) for state, check, detail in await found(variables) if state == "warning"]
     finally:
-        receiver.sql(f"DROP ROLE `{role}`")
+        await receiver.sql(f"DROP ROLE `{role}`")
     assert warnings == [
         ("COMMIT", ANY),
         ("server and tables", "added index receiver_inbox.by_date"),

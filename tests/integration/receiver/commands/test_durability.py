@@ -29,7 +29,7 @@ async def test_commands_that_write_are_refused_and_those_that_read_are_not(
         "bind",
     )
     async with bench(receiver_accounts(own_mysql, own_mysql.create_database("receiver"))) as receiver:
-        receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+        await receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         variables = receiver_variables(
             tmp_path,
             url=node.base_url,

@@ -6,6 +6,7 @@ import json
 import signal
 from typing import TYPE_CHECKING, Any
 
+from tests.support.database.admin import named_rows
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -13,7 +14,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -42,10 +42,10 @@ async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_s
     subscription_id = await subscribe(api)
     for _ in range(3):
         await cancelled_task(api)
-    personal, first = "personal " * 20, deliveries(platform_dsn, subscription_id)
+    personal, first = "personal " * 20, await deliveries(platform_dsn, subscription_id)
     ids = [row["event_id"] for row in first]
     for event_id in ids:
-        platform_rows(
+        await named_rows(
             platform_dsn, "UPDATE events SET event = REPLACE(event, '\"state\"', %s) WHERE event_id = %s",
             f'"result":"{personal}","state"', event_id,
         )  # fmt: skip
@@ -54,44 +54,46 @@ async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_s
     )
     await consumed("applied", 3, variables)
     await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
-    receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 100 DAY")
-    receiver.sql("UPDATE receiver_task_views SET updated_at = updated_at - INTERVAL 100 DAY")
+    await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 100 DAY")
+    await receiver.sql("UPDATE receiver_task_views SET updated_at = updated_at - INTERVAL 100 DAY")
     change = "UPDATE deliveries SET {} WHERE subscription_id = %s"
-    platform_rows(platform_dsn, change.format("created_at = created_at - INTERVAL 101 DAY"), subscription_id)
-    platform_rows(platform_dsn, f"{change.format('state = %s')} AND event_id = %s", "EXPIRED", subscription_id, ids[0])
+    await named_rows(platform_dsn, change.format("created_at = created_at - INTERVAL 101 DAY"), subscription_id)
+    await named_rows(
+        platform_dsn, f"{change.format('state = %s')} AND event_id = %s", "EXPIRED", subscription_id, ids[0]
+    )
 
     prune, show = "prune --older-than 90d", f"show event {ids[1]} --json"
     commands = (f"{prune} --dry-run", prune, "verify --platform", show, f"{prune} --tasks")
     would, removed, verified, shown, refused = await ran(*commands, variables=variables)
     assert (would.code, would.out.split()[0]) == (0, "would_remove_results=2")
     assert (removed.code, removed.out.split()[0]) == (0, "removed_results=2")
-    assert {row["event_id"] for row in receiver.inbox() if personal in row["event"]} == {ids[0]}
-    assert {view["result"] for view in receiver.views()} == {json.dumps(personal)}
+    assert {row["event_id"] for row in await receiver.inbox() if personal in row["event"]} == {ids[0]}
+    assert {view["result"] for view in await receiver.views()} == {json.dumps(personal)}
     assert (verified.code, verified.out) == (0, "")
     assert (shown.objects[0]["intact"], shown.objects[0]["pruned"]) == (True, True)
     assert (refused.code, refused.said[0].startswith("error: ORBIT_RECEIVER_PRUNE_DSN: is not set")) == (2, True)
 
     # A restored backup of Orbit delivers an acknowledged event once more.
-    platform_rows(
+    await named_rows(
         platform_dsn,
         f"{change.format('state = %s, attempts = 0')} AND event_id = %s",
         "PENDING",
         subscription_id,
         ids[1],
     )
-    views = receiver.views()
+    views = await receiver.views()
     await consumed("duplicate", 1, variables)
-    assert receiver.views() == views
+    assert await receiver.views() == views
 
     # Whole tasks go when Orbit has removed them, too.
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
     (removed,) = await ran(f"{prune} --tasks", variables=variables)
     assert (removed.code, removed.out) == (0, "removed_events=0 removed_views=0\n")
     assert removed.said[-1].endswith("because Orbit still has later ones")
-    platform_rows(platform_dsn, "DELETE FROM deliveries WHERE subscription_id = %s", subscription_id)
+    await named_rows(platform_dsn, "DELETE FROM deliveries WHERE subscription_id = %s", subscription_id)
     (removed,) = await ran(f"{prune} --tasks", variables=variables)
     assert (removed.code, removed.out) == (0, "removed_events=3 removed_views=3\n")
-    assert receiver.inbox() == receiver.views() == []
+    assert await receiver.inbox() == await receiver.views() == []
 
 
 async def test_a_wrong_database_is_named_by_its_own_variable(variables: dict[str, str], platform_dsn: DSN) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
+from tests.support.database.admin import named_rows
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -12,7 +13,6 @@ from tests.support.receiver.process import (
     deliveries,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -31,22 +31,24 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
-    rows = {row["task_id"]: row for row in deliveries(platform_dsn, subscription_id)}
+    rows = {row["task_id"]: row for row in await deliveries(platform_dsn, subscription_id)}
     taken, clashing, invalid, fine = (rows[task_id] for task_id in tasks)
     # One event id is known with other content, one task has its version from another event, and one event is invalid.
-    receiver.sql(
+    await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('task-result-view', %s, %s, '{\"a\":1}', REPEAT('0', 64), 1, NOW())",
         api.queue_id, taken["event_id"],
     )  # fmt: skip
-    (task,) = platform_rows(platform_dsn, "SELECT version FROM tasks WHERE task_id = %s", clashing["task_id"])
-    receiver.sql(
+    (task,) = await named_rows(platform_dsn, "SELECT version FROM tasks WHERE task_id = %s", clashing["task_id"])
+    await receiver.sql(
         "INSERT INTO receiver_task_views VALUES ('task-result-view', %s, %s, %s, REPEAT('f', 32), 'X', NULL, 1, NOW(),"
         " NOW())",
         api.queue_id, clashing["task_id"], task["version"],
     )  # fmt: skip
     wrong = "UPDATE events SET event = REPLACE(event, %s, %s) WHERE event_id = %s"
-    platform_rows(platform_dsn, wrong, '"CANCELLED"', '"CANCELED"', invalid["event_id"])
-    platform_rows(platform_dsn, "UPDATE deliveries SET attempt_budget = 1 WHERE subscription_id = %s", subscription_id)
+    await named_rows(platform_dsn, wrong, '"CANCELLED"', '"CANCELED"', invalid["event_id"])
+    await named_rows(
+        platform_dsn, "UPDATE deliveries SET attempt_budget = 1 WHERE subscription_id = %s", subscription_id
+    )
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
@@ -73,7 +75,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     assert (shown.code, found["recorded_sha256"], found["event"]["event_id"]) == (0, "0" * 64, taken["event_id"])
     assert "state" in found["different_members"]
     assert found["detail"] == "the stored row was changed after it arrived; run: receiver verify"
-    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 3) WHERE event_id = %s", taken["event_id"])
+    await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 3) WHERE event_id = %s", taken["event_id"])
     (cut,) = await ran(show, variables=variables)
     assert "cut off" in cut.objects[0]["damage"]
     assert (status.code, status.objects[0]["quarantined"]) == (1, 3)
@@ -81,9 +83,9 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     # The cause is still there.
     assert (tried.code, {one["delivery_id"]: one["outcome"] for one in tried.objects}) == (1, refused)
 
-    receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", taken["event_id"])
-    receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", clashing["task_id"])
-    platform_rows(
+    await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", taken["event_id"])
+    await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", clashing["task_id"])
+    await named_rows(
         platform_dsn,
         "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s AND state <> 'ACKED'",
         subscription_id,
@@ -102,7 +104,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     assert "receiver quarantine grant" in tried.said[-1]
     assert (discarded.code, waiting.objects) == (0, [])
     assert sorted(one["state"] for one in listed.objects) == ["discarded", "stored", "stored"]
-    assert {view["task_id"] for view in receiver.views()} == {one["task_id"] for one in (taken, clashing, fine)}
+    assert {view["task_id"] for view in await receiver.views()} == {one["task_id"] for one in (taken, clashing, fine)}
     assert {one["delivery_id"]: one["quarantine"] for one in expired.objects} == {
         **dict.fromkeys(both.split(), "stored"),
         invalid["delivery_id"]: "discarded",
@@ -122,7 +124,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     )
     assert late.out == "granted=0 already_acknowledged=2\n"
     assert (discarded.code, verified.code) == (0, 0), verified
-    assert {row["state"] for row in deliveries(platform_dsn, subscription_id)} == {"ACKED", "DISCARDED"}
+    assert {row["state"] for row in await deliveries(platform_dsn, subscription_id)} == {"ACKED", "DISCARDED"}
 
 
 async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
@@ -130,9 +132,9 @@ async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
-    (row,) = deliveries(platform_dsn, subscription_id)
-    receiver.sql("DROP TABLE receiver_quarantine")
-    receiver.sql(
+    (row,) = await deliveries(platform_dsn, subscription_id)
+    await receiver.sql("DROP TABLE receiver_quarantine")
+    await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('task-result-view', %s, %s, '{}', REPEAT('0', 64), 1, NOW())",
         api.queue_id, row["event_id"],
     )  # fmt: skip
@@ -147,7 +149,7 @@ async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_
         await process.logged(outcome("applied"))
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
-    assert [row["state"] for row in deliveries(platform_dsn, subscription_id)] == ["LEASED", "ACKED"]
+    assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED", "ACKED"]
     async with ReceiverProcess("doctor", variables=variables) as process:
         code, out = await process.ended()
     assert (code, "refused events are only logged" in out, "run: receiver migrate" in out) == (0, True, True)

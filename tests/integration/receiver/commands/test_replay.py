@@ -11,19 +11,20 @@ from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
 from receiver.replay import replay_missing
 from receiver.settings import load_consume
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve
 from tests.support.receiver import moody
 from tests.support.receiver.commands import ran
-from tests.support.receiver.process import cancelled_task, platform_rows, receiver_variables, subscribe
+from tests.support.receiver.process import cancelled_task, receiver_variables, subscribe
 
 
 @pytest.fixture
-def join(tmp_path, node, credentials, receiver, api, monkeypatch):
+async def join(tmp_path, node, credentials, receiver, api, monkeypatch):
     """Subscribe now, and return the variables of a receiver with a handler. Orbit's pages are short."""
     monkeypatch.setattr(service, "PAGE", 3)
     for statement in moody.TABLES[:2]:
-        receiver.sql(statement)
+        await receiver.sql(statement)
 
     async def subscribed():
         made = await subscribe(api, event_types=["task.cancelled", "task.needs_review", "task.succeeded"])
@@ -37,18 +38,18 @@ def counts(answer):
     return answer.code, {name: int(n) for name, n in (one.split("=") for one in answer.out.split()) if n != "0"}
 
 
-def orders(receiver):
-    return {row["task_id"]: row["results"] for row in receiver.sql("SELECT * FROM orders")}
+async def orders(receiver):
+    return {row["task_id"]: row["results"] for row in await receiver.sql("SELECT * FROM orders")}
 
 
-def mark(platform_dsn, state, *task_ids):
+async def mark(platform_dsn, state, *task_ids):
     change = "UPDATE deliveries JOIN events USING (event_id) SET state = %s WHERE task_id IN %s"
-    platform_rows(platform_dsn, change, state, task_ids)
+    await named_rows(platform_dsn, change, state, task_ids)
 
 
-def event_of(platform_dsn, task_id, kind="task.cancelled"):
+async def event_of(platform_dsn, task_id, kind="task.cancelled"):
     query = "SELECT event_id FROM events WHERE task_id = %s AND event_type = %s"
-    return platform_rows(platform_dsn, query, task_id, kind)[0]["event_id"]
+    return (await named_rows(platform_dsn, query, task_id, kind))[0]["event_id"]
 
 
 async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(join, api, node, receiver, platform_dsn):
@@ -59,10 +60,10 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(j
     # The first release made random ids: this one sorts after that of the next version.
     late = "ff" + secrets.token_hex(15)
     rename = "UPDATE events SET event = REPLACE(event, event_id, %s), event_id = %s WHERE event_id = %s"
-    platform_rows(platform_dsn, rename, late, late, event_of(platform_dsn, before, "task.needs_review"))
+    await named_rows(platform_dsn, rename, late, late, await event_of(platform_dsn, before, "task.needs_review"))
     variables = await join()
     assert (await resolve(api, across, "SUCCEEDED")).is_success
-    since = platform_rows(platform_dsn, "SELECT updated_at FROM tasks WHERE task_id = %s", old[3])[0]["updated_at"]
+    since = (await named_rows(platform_dsn, "SELECT updated_at FROM tasks WHERE task_id = %s", old[3]))[0]["updated_at"]
     expected = [
         ("--missing", 0, {}),
         ("--all --dry-run", 0, {"would_store": 9}),
@@ -78,47 +79,47 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(j
     assert [counts(one) for one in answers] == [one[1:] for one in expected], answers
     assert not any("retention" in line for one in answers for line in one.said)
     once = dict.fromkeys(old, 1) | {before: 2, across: 2}
-    assert orders(receiver) == once
+    assert await orders(receiver) == once
 
-    receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 100 DAY")
-    receiver.sql("UPDATE receiver_task_views SET updated_at = updated_at - INTERVAL 100 DAY")
+    await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 100 DAY")
+    await receiver.sql("UPDATE receiver_task_views SET updated_at = updated_at - INTERVAL 100 DAY")
     new = await cancelled_task(api)
-    platform_rows(platform_dsn, "UPDATE queues SET retention_days = 30 WHERE queue_id = %s", api.queue_id)
-    platform_rows(platform_dsn, "UPDATE tasks SET updated_at = '2020-01-01' WHERE task_id = %s", old[0])
+    await named_rows(platform_dsn, "UPDATE queues SET retention_days = 30 WHERE queue_id = %s", api.queue_id)
+    await named_rows(platform_dsn, "UPDATE tasks SET updated_at = '2020-01-01' WHERE task_id = %s", old[0])
     await Retention(node.app.state.platform.pool, 30).run_once()
-    platform_rows(platform_dsn, "UPDATE queues SET retention_days = NULL WHERE queue_id = %s", api.queue_id)
+    await named_rows(platform_dsn, "UPDATE queues SET retention_days = NULL WHERE queue_id = %s", api.queue_id)
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
     commands = ("prune --older-than 90d --tasks", "replay --all", "replay --since 1h")
     pruned, again, recent = await ran(*commands, variables=variables)
     assert counts(pruned) == (0, {"removed_events": 9, "removed_views": 7})
     assert counts(again) == (0, {"applied": 1, "pruned": 8})
     assert ["2020-01-01T" in str(one.said) for one in (again, recent)] == [True, False]
-    assert orders(receiver) == once | {new: 1}
+    assert await orders(receiver) == once | {new: 1}
 
 
 async def test_missing_results_come_back_around_a_failing_handler(join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()
     pending, discarded, failing, unwanted, *good = [await cancelled_task(api) for _ in range(7)]
-    mark(platform_dsn, "ACKED", failing, unwanted, *good)
-    mark(platform_dsn, "DISCARDED", discarded)
-    receiver.sql("INSERT INTO moods VALUES (%s, 'raises'), (%s, 'raises')", failing, unwanted)
+    await mark(platform_dsn, "ACKED", failing, unwanted, *good)
+    await mark(platform_dsn, "DISCARDED", discarded)
+    await receiver.sql("INSERT INTO moods VALUES (%s, 'raises'), (%s, 'raises')", failing, unwanted)
     limit = "UPDATE credentials SET permissions = 'events:read events:consume' WHERE credential_id = %s"
-    platform_rows(platform_dsn, limit, credentials["credential_id"])
+    await named_rows(platform_dsn, limit, credentials["credential_id"])
 
     first, listed = await ran("replay --missing", "quarantine list --json", variables=variables)
     assert counts(first) == (1, {"applied": 3, "refused": 2}), first
-    assert orders(receiver) == dict.fromkeys(good, 1)
+    assert await orders(receiver) == dict.fromkeys(good, 1)
     kept = {one["task_id"]: one["delivery_id"] for one in listed.objects}
     assert kept.keys() == {failing, unwanted}
 
-    receiver.sql("DELETE FROM moods")
+    await receiver.sql("DELETE FROM moods")
     _, second = await ran(f"quarantine discard {kept[unwanted]}", "replay --all", variables=variables)
     assert counts(second) == (0, {"applied": 2, "duplicate": 3, "discarded": 1})
     assert "tasks:read" in str(second.said)
-    assert orders(receiver) == dict.fromkeys([*good, failing, pending], 1)
+    assert await orders(receiver) == dict.fromkeys([*good, failing, pending], 1)
     async with OrbitClient.from_environment(variables) as client:
-        hidden = [event_of(platform_dsn, one) for one in (earlier, discarded)]
+        hidden = [await event_of(platform_dsn, one) for one in (earlier, discarded)]
         assert (await client.read_events(variables["ORBIT_SUBSCRIPTION_ID"], hidden)).texts == [None, None]
 
 
@@ -133,7 +134,7 @@ async def test_of_another_application_only_subscribed_events_are_shown(join, nod
         for task_id in (None, before):
             page = await client.list_replay(subscription_id, source=ReplaySource.EARLIER, task_id=task_id)
             assert page.entries == []
-        read = await client.read_events(subscription_id, [event_of(platform_dsn, one) for one in (before, after)])
+        read = await client.read_events(subscription_id, [await event_of(platform_dsn, one) for one in (before, after)])
     assert read.texts[0] is None
     assert after in read.texts[1]
 
@@ -143,23 +144,23 @@ async def test_large_results_survive_an_interruption_and_two_replays_at_once(
 ):
     """Together they exceed one answer. The installation has not migrated."""
     monkeypatch.setattr(service, "PAGE", 100)
-    receiver.sql("DROP TABLE receiver_state, receiver_quarantine")
+    await receiver.sql("DROP TABLE receiver_state, receiver_quarantine")
     settings = load_consume(await join())
     tasks = [await cancelled_task(api) for _ in range(7)]
-    mark(platform_dsn, "ACKED", *tasks)
+    await mark(platform_dsn, "ACKED", *tasks)
     grow = "UPDATE events SET event = REPLACE(event, '\"state\"', %s) WHERE task_id IN %s AND task_version = 2"
-    platform_rows(platform_dsn, grow, '"result":"' + '\\"' * 125_000 + '","state"', tasks)
-    receiver.sql("INSERT INTO moods VALUES (%s, 'hangs')", tasks[-1])
+    await named_rows(platform_dsn, grow, '"result":"' + '\\"' * 125_000 + '","state"', tasks)
+    await receiver.sql("INSERT INTO moods VALUES (%s, 'hangs')", tasks[-1])
     async with OrbitClient(settings.url, settings.credentials) as client:
         running = asyncio.create_task(replay_missing(client, settings))
         async with asyncio.timeout(30):
-            while not orders(receiver) and not running.done():
+            while not await orders(receiver) and not running.done():
                 await asyncio.wait([running], timeout=0.01)
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
-        receiver.sql("DELETE FROM moods")
+        await receiver.sql("DELETE FROM moods")
         both = await asyncio.gather(replay_missing(client, settings), replay_missing(client, settings))
     assert 0 < sum(one.applied for one in both) < 7
-    assert orders(receiver) == dict.fromkeys(tasks, 1)
-    assert {len(view["result"]) for view in receiver.views()} == {250_002}
+    assert await orders(receiver) == dict.fromkeys(tasks, 1)
+    assert {len(view["result"]) for view in await receiver.views()} == {250_002}

@@ -21,9 +21,9 @@ RUN = "reprocess --run fix --handler tests.support.receiver.repairs:"
 
 
 @pytest.fixture
-def store(receiver):
-    receiver.sql("CREATE TABLE orders (name VARCHAR(64) PRIMARY KEY, result TEXT)")
-    receiver.sql("CREATE TABLE calls (id SERIAL, event_id CHAR(32))")
+async def store(receiver):
+    await receiver.sql("CREATE TABLE orders (name VARCHAR(64) PRIMARY KEY, result TEXT)")
+    await receiver.sql("CREATE TABLE calls (id SERIAL, event_id CHAR(32))")
     lane = receiver.lane()
 
     async def store(result, handler=buggy, **members):
@@ -34,12 +34,12 @@ def store(receiver):
     return store
 
 
-def orders(receiver):
-    return {row["name"]: row["result"] for row in receiver.sql("SELECT * FROM orders")}
+async def orders(receiver):
+    return {row["name"]: row["result"] for row in await receiver.sql("SELECT * FROM orders")}
 
 
-def calls(receiver):
-    return [row["event_id"] for row in receiver.sql("SELECT event_id FROM calls ORDER BY id")]
+async def calls(receiver):
+    return [row["event_id"] for row in await receiver.sql("SELECT event_id FROM calls ORDER BY id")]
 
 
 def process(receiver, **variables):
@@ -54,8 +54,8 @@ async def test_a_fixed_handler_repairs_what_its_bug_wrote(receiver, store):
     pruned = await store(4, fixed, key="b", retry_of=before.task_id)
     keyless = await store(5)
     change = "UPDATE receiver_inbox SET event = %s WHERE event_id = %s"
-    receiver.sql(change, without_result(pruned.text), pruned.event_id)
-    stored = receiver.inbox(), receiver.views()
+    await receiver.sql(change, without_result(pruned.text), pruned.event_id)
+    stored = await receiver.inbox(), await receiver.views()
 
     variables = variables_without_orbit(receiver.dsns.run)
     commands = [RUN + name for name in ("absent", "fixed --run ?", "failing", "counted", "counted")]
@@ -65,11 +65,11 @@ async def test_a_fixed_handler_repairs_what_its_bug_wrote(receiver, store):
     assert first.event_id in failed.said[-1]
     assert "private" not in str(failed)
     assert done.out == again.out == "processed=3 stale=2 pruned=1\n"
-    assert calls(receiver) == [first.event_id, retry.event_id, keyless.event_id]
-    assert orders(receiver) == {"a": "2", "b": "4", keyless.task_id: "5"}
-    assert (receiver.inbox(), receiver.views()) == stored
+    assert await calls(receiver) == [first.event_id, retry.event_id, keyless.event_id]
+    assert await orders(receiver) == {"a": "2", "b": "4", keyless.task_id: "5"}
+    assert (await receiver.inbox(), await receiver.views()) == stored
 
-    receiver.sql(change, "damaged", retry.event_id)
+    await receiver.sql(change, "damaged", retry.event_id)
     (refused,) = await ran(f"{RUN}counted --run other", variables=variables)
     assert refused.code == 1
     assert retry.event_id in refused.said[-1]
@@ -82,7 +82,7 @@ async def test_after_a_kill_two_processes_finish_the_run_together(receiver, stor
         await until(gate.exists)
         killed.send(signal.SIGKILL)
         assert (await killed.ended())[0] == -signal.SIGKILL
-    assert 0 < len(calls(receiver)) <= 30
+    assert 0 < len(await calls(receiver)) <= 30
     gate.unlink()
     async with process(receiver, GATE=str(gate), GATE_AT="30") as one:
         await until(gate.exists)
@@ -90,7 +90,7 @@ async def test_after_a_kill_two_processes_finish_the_run_together(receiver, stor
             await until(receiver.waiting)
             gate.unlink()
             assert await one.ended() == await other.ended() == (0, "processed=60 stale=0 pruned=0\n")
-    assert calls(receiver) == events
+    assert await calls(receiver) == events
 
 
 @pytest.mark.parametrize("fault", ["drop-commit-ok", "cut-before-commit"])
@@ -103,7 +103,7 @@ async def test_a_lost_commit_is_settled(receiver, store, fault):
         # The proxy fails if its fault has not occurred.
         assert await run.ended() == (0, "processed=1 stale=0 pruned=0\n")
     # A call that was rolled back has used up an id.
-    assert receiver.sql("SELECT * FROM calls") == [
+    assert await receiver.sql("SELECT * FROM calls") == [
         {"id": 1 if fault == "drop-commit-ok" else 2, "event_id": event.event_id}
     ]
 
@@ -122,5 +122,5 @@ async def test_what_a_receiver_writes_during_the_call_stays(receiver, store, tmp
         await store(3, fixed, key="later")
         gate.unlink()
         assert (await run.ended())[0] == 0
-    assert orders(receiver) == {key: new.result, "later": "3"}
-    assert calls(receiver) == ([old.event_id, new.event_id] if old.key else [])
+    assert await orders(receiver) == {key: new.result, "later": "3"}
+    assert await calls(receiver) == ([old.event_id, new.event_id] if old.key else [])

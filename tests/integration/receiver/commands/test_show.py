@@ -43,7 +43,7 @@ async def test_the_result_is_shown_on_request_and_a_changed_event_is_noticed(
 ) -> None:
     _, out = await show(variables, "task", TASK, "--json", "--show-result")
     assert json.loads(out)["result"] == {"secret": "canary"}
-    receiver.sql("UPDATE receiver_inbox SET event = REPLACE(event, 'canary', 'other')")
+    await receiver.sql("UPDATE receiver_inbox SET event = REPLACE(event, 'canary', 'other')")
     _, out = await show(variables, "event", an_id(1), "--json", "--show-result")
     found = json.loads(out)
     assert (found["result"], found["intact"]) == ({"secret": "other"}, False)
@@ -52,7 +52,7 @@ async def test_the_result_is_shown_on_request_and_a_changed_event_is_noticed(
 async def test_a_row_under_another_id_is_not_intact_and_both_ids_are_named(
     receiver: Bench, variables: dict[str, str]
 ) -> None:
-    receiver.sql("UPDATE receiver_inbox SET event_id = %s", an_id(7))
+    await receiver.sql("UPDATE receiver_inbox SET event_id = %s", an_id(7))
     shown, verified = await ran(f"show event {an_id(7)} --json", "verify --json", variables=variables)
     (found,) = shown.objects
     assert (found["event_id"], found["event_id_in_text"], found["intact"]) == (an_id(7), an_id(1), False)

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 from orbit.runtime.monitor import Address, alive, monitoring
 from receiver.commands.status import ask_instance, collect
 from receiver.settings import load_consume
+from tests.support.database.admin import named_rows
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     message,
     outcome,
-    platform_rows,
     receiver_variables,
     subscribe,
 )
@@ -69,10 +69,10 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
     assert found["last_applied_at"] is not None
 
     # It was killed, one delivery has no attempts left and one fails again and again, and the database is not there.
-    platform_rows(
+    await named_rows(
         platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s LIMIT 1", subscription_id
     )
-    platform_rows(
+    await named_rows(
         platform_dsn,
         "UPDATE deliveries SET state = 'PENDING', attempts = 3 WHERE subscription_id = %s AND state = 'ACKED' LIMIT 1",
         subscription_id,
@@ -98,7 +98,9 @@ async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_
         found = await collect(settings, None)
         assert (found["deliveries_pending"], found.get("deliveries_pending_capped")) == expected
 
-    platform_rows(platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s", subscription_id)
+    await named_rows(
+        platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s", subscription_id
+    )
     found = await collect(settings, None)
     assert found["deliveries_expired"] == 3
     assert any("No other events are sent" in problem for problem in found["problems"])
@@ -108,7 +110,7 @@ async def test_one_outage_is_one_problem(variables: dict[str, str], receiver: Be
     async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(message("consuming"))
-        receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
+        await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
         await cancelled_task(api)
         await process.logged(message("database unavailable"))
 

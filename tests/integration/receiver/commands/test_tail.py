@@ -49,14 +49,14 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
 
 
 async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
-    receiver.sql("DROP INDEX by_time ON receiver_inbox")
-    receiver.sql(INDEX)
+    await receiver.sql("DROP INDEX by_time ON receiver_inbox")
+    await receiver.sql(INDEX)
     await receiver.store().apply(an_event(1))
     look = Look(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
     assert await look.newest(5) == [an_id(1)]
     oldest, newest = await look.times()
     assert oldest == newest is not None
-    (row,) = receiver.sql(
+    (row,) = await receiver.sql(
         "EXPLAIN FORMAT=TREE SELECT event_id FROM receiver_inbox WHERE consumer_name = 'a' AND queue_id = 'b'"
         " ORDER BY accepted_at DESC LIMIT 5"
     )
@@ -85,8 +85,8 @@ async def test_a_wrong_password_ends_it(receiver: Bench) -> None:
 
 async def test_the_readers_name_a_text_that_is_cut_off(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result="some text"))
-    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")
-    receiver.sql("UPDATE receiver_task_views SET result = LEFT(result, 3)")
+    await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")
+    await receiver.sql("UPDATE receiver_task_views SET result = LEFT(result, 3)")
     variables = variables_without_orbit(receiver.dsns.run)
     event, task, verified = await ran(
         f"show event {an_id(1).upper()} --json",

@@ -54,8 +54,8 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     async with ReceiverProcess("consume", variables=variables | {"RECEIVER_AUTO_REPLAY": "0"}) as process:
         first, second, third = await consumed(3, api, platform_dsn, variables)
         clean = await ran("verify", "--platform", variables=variables)
-        receiver.sql("UPDATE receiver_task_views SET task_version = 1 WHERE task_id = %s", first)
-        receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", second)
+        await receiver.sql("UPDATE receiver_task_views SET task_version = 1 WHERE task_id = %s", first)
+        await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", second)
         damaged, planned = await asyncio.gather(
             ran("verify", "--json", variables=variables), ran("rebuild-view", "--dry-run", variables=variables)
         )
@@ -64,8 +64,10 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
             *(ran("rebuild-view", "--task", one, variables=variables) for one in (first, "e" * 32))
         )
         rebuilt = await ran("rebuild-view", variables=variables)
-        (lost,) = receiver.sql("SELECT event_id FROM receiver_inbox WHERE JSON_VALUE(event, '$.task_id') = %s", third)
-        receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", lost["event_id"])
+        (lost,) = await receiver.sql(
+            "SELECT event_id FROM receiver_inbox WHERE JSON_VALUE(event, '$.task_id') = %s", third
+        )
+        await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", lost["event_id"])
         missing, refused = await asyncio.gather(
             ran("verify", "--platform", variables=variables), ran("rebuild-view", variables=variables)
         )
@@ -75,7 +77,7 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     assert clean[:2] == (0, [])
     assert clean[2][-1].startswith("3 events and 3 views in ")
     assert clean[2][-1].endswith(" s: no problems")
-    events = {row["task_id"]: row["event_id"] for row in deliveries(platform_dsn, subscription_id)}
+    events = {row["task_id"]: row["event_id"] for row in await deliveries(platform_dsn, subscription_id)}
     assert damaged[0] == 1
     assert {
         (one["problem"], one["task_id"], one["event_id"], one["consumer_name"], one["queue_id"])
@@ -102,8 +104,8 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     async with ReceiverProcess("consume", variables=variables) as process:
         await consumed(4, api, platform_dsn, variables)
-        backup = {"receiver_inbox": receiver.inbox(), "receiver_task_views": receiver.views()}
-        backup["receiver_state"] = receiver.sql("SELECT * FROM receiver_state")
+        backup = {"receiver_inbox": await receiver.inbox(), "receiver_task_views": await receiver.views()}
+        backup["receiver_state"] = await receiver.sql("SELECT * FROM receiver_state")
         (late,) = await consumed(1, api, platform_dsn, variables)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
@@ -113,7 +115,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
     async with bench(receiver_accounts(mysql, database)) as restored:
         for table, rows in backup.items():
             for row in rows:
-                restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
+                await restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
         elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render(), "RECEIVER_AUTO_REPLAY": "0"}
         assert (await ran("verify", variables=elsewhere))[:2] == (0, [])
         async with ReceiverProcess("consume", variables=elsewhere) as process:
@@ -123,9 +125,9 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
             )
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-        assert waiting < {view["task_id"] for view in restored.views()}
+        assert waiting < {view["task_id"] for view in await restored.views()}
         code, findings, _ = await ran("verify", "--platform", "--json", variables=elsewhere)
-    (lacking,) = [row for row in deliveries(platform_dsn, subscription_id) if row["task_id"] == late]
+    (lacking,) = [row for row in await deliveries(platform_dsn, subscription_id) if row["task_id"] == late]
     assert (code, [(one["problem"], one["event_id"]) for one in map(json.loads, findings)]) == (
         1,
         [("not_stored", lacking["event_id"])],
@@ -140,9 +142,9 @@ async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_righ
     store = receiver.store()
     for event in (right, other):
         await store.apply(event)
-    views = receiver.views()
+    views = await receiver.views()
     # MySQL assigns from left to right, so the digest fits the new text.
-    receiver.sql(
+    await receiver.sql(
         "UPDATE receiver_inbox SET event = REPLACE(event, '\"n\":1', '\"n\":3'), event_sha256 = SHA2(event, 256)"
     )
     with pytest.raises(EventConflict) as conflict:
@@ -165,7 +167,7 @@ async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_righ
     assert (planned.code, planned.out, rebuilt.code, rebuilt.out) == (1, "would_change=1\n", 1, "changed=1\n")
     for said in (planned.said, rebuilt.said):
         assert next(line for line in said if right.task_id in line).startswith(f"left out: task {right.task_id}")
-    results = {view["task_id"]: view["result"] for view in receiver.views()}
+    results = {view["task_id"]: view["result"] for view in await receiver.views()}
     assert results == {right.task_id: views[0]["result"], other.task_id: '{"n":3}'}
 
     (forced, verified) = await ran_together(

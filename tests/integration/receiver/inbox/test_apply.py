@@ -28,7 +28,7 @@ STALE = Applied(applied=False, duplicate=False)
 async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> None:
     given = an_event(1, version=7, result={"a": 1})
     assert await receiver.store().apply(given) == FIRST
-    (row,) = receiver.inbox()
+    (row,) = await receiver.inbox()
     accepted_at = row.pop("accepted_at")
     assert row == {
         "consumer_name": NAME,
@@ -38,7 +38,7 @@ async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> 
         "event_sha256": given.sha256,
         "applied": 1,
     }
-    view = receiver.view()
+    view = await receiver.view()
     created_at, updated_at = view.pop("created_at"), view.pop("updated_at")
     assert view == {
         "consumer_name": NAME,
@@ -50,7 +50,7 @@ async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> 
         "result": '{"a":1}',
         "applied_events": 1,
     }
-    (clock,) = receiver.sql("SELECT UTC_TIMESTAMP(6) AS now")
+    (clock,) = await receiver.sql("SELECT UTC_TIMESTAMP(6) AS now")
     for moment in (accepted_at, created_at, updated_at):
         assert 0 <= (clock["now"] - moment).total_seconds() < 60
 
@@ -58,16 +58,16 @@ async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> 
 async def test_a_repeated_event_is_a_duplicate_and_moves_nothing(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1))
-    before = receiver.inbox(), receiver.views()
+    before = await receiver.inbox(), await receiver.views()
     for _ in range(3):
         assert await store.apply(an_event(1)) == Applied(applied=True, duplicate=True)
     assert await receiver.store().apply(an_event(1)) == Applied(applied=True, duplicate=True)
-    assert (receiver.inbox(), receiver.views()) == before
+    assert (await receiver.inbox(), await receiver.views()) == before
 
 
 async def test_an_event_that_was_stored_a_year_ago_is_still_known(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1))
-    receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 1 YEAR")
+    await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 1 YEAR")
     assert await receiver.store().apply(an_event(1)) == Applied(applied=True, duplicate=True)
 
 
@@ -93,8 +93,8 @@ async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(recei
     answers = await _apply_all(receiver, [an_event(1)] * 8)
     assert answers.count(FIRST) == 1
     assert answers.count(Applied(applied=True, duplicate=True)) == 7
-    assert len(receiver.inbox()) == 1
-    assert receiver.view()["applied_events"] == 1
+    assert len(await receiver.inbox()) == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_once(receiver: Bench) -> None:
@@ -114,18 +114,18 @@ async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_o
         release.set()
     assert racing.result().count(FIRST) == 1
     assert racing.result().count(Applied(applied=True, duplicate=True)) == 7
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_the_same_id_with_other_content_is_a_conflict_and_changes_nothing(receiver: Bench) -> None:
     store = receiver.store()
     first, other = an_event(1, result=1), an_event(1, version=9, result=2)
     await store.apply(first)
-    before = receiver.inbox(), receiver.views()
+    before = await receiver.inbox(), await receiver.views()
     with pytest.raises(EventConflict) as raised:
         await store.apply(other)
     assert (raised.value.recorded_sha256, raised.value.given_sha256) == (first.sha256, other.sha256)
-    assert (receiver.inbox(), receiver.views()) == before
+    assert (await receiver.inbox(), await receiver.views()) == before
     assert await store.apply(first) == Applied(applied=True, duplicate=True)
 
 
@@ -139,24 +139,24 @@ async def test_an_event_that_differs_in_an_unknown_member_only_is_a_conflict(rec
 async def test_an_older_version_is_kept_without_moving_the_view_and_its_duplicate_says_so(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=5, result={"kept": True}))
-    before = receiver.views()
+    before = await receiver.views()
     assert await store.apply(an_event(2, version=4, result={"old": True})) == STALE
-    assert receiver.views() == before
+    assert await receiver.views() == before
     assert await store.apply(an_event(2, version=4, result={"old": True})) == Applied(applied=False, duplicate=True)
     assert await store.apply(an_event(1, version=5, result={"kept": True})) == Applied(applied=True, duplicate=True)
-    assert receiver.applied_flags() == {an_id(1): 1, an_id(2): 0}
-    assert receiver.views() == before
+    assert await receiver.applied_flags() == {an_id(1): 1, an_id(2): 0}
+    assert await receiver.views() == before
 
 
 async def test_the_same_version_under_another_id_rolls_everything_back(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=5))
-    before = receiver.inbox(), receiver.views()
+    before = await receiver.inbox(), await receiver.views()
     for _ in range(2):
         with pytest.raises(VersionConflict) as raised:
             await store.apply(an_event(2, version=5))
         assert (raised.value.event_id, raised.value.task_id, raised.value.task_version) == (an_id(2), TASK, 5)
-    assert (receiver.inbox(), receiver.views()) == before
+    assert (await receiver.inbox(), await receiver.views()) == before
 
 
 async def test_a_conflict_is_judged_against_the_views_present_version_only(receiver: Bench) -> None:
@@ -171,7 +171,7 @@ async def test_versions_grow_past_gaps_and_every_advance_is_counted(receiver: Be
     for number, version in enumerate((1, 2, 10, 2**63, 2**64 - 1), start=1):
         assert await store.apply(an_event(number, version=version)) == FIRST
     assert await store.apply(an_event(9, version=2**64 - 2)) == STALE
-    view = receiver.view()
+    view = await receiver.view()
     assert (view["task_version"], view["applied_events"], view["last_event_id"]) == (2**64 - 1, 5, an_id(5))
     assert view["created_at"] < view["updated_at"]
 
@@ -184,9 +184,9 @@ async def test_two_first_events_of_one_new_task_at_once_lose_neither(receiver: B
         answers = await _apply_all(receiver, [low, high])
         assert answers[1] == FIRST
         assert answers[0] in {FIRST, STALE}
-    assert len(receiver.inbox()) == 20
-    applied = receiver.applied_flags()
-    for view in receiver.views():
+    assert len(await receiver.inbox()) == 20
+    applied = await receiver.applied_flags()
+    for view in await receiver.views():
         number = int(view["task_id"][1:], 16)
         assert (view["task_version"], view["last_event_id"]) == (2, an_id(2 * number + 1))
         assert view["applied_events"] == applied[an_id(2 * number)] + applied[an_id(2 * number + 1)]
@@ -197,11 +197,11 @@ async def test_events_of_one_task_in_every_order_end_in_the_newest_state(receive
     answers = await _apply_all(
         receiver, [events[index] for index in (7, 3, 15, 0, 9, 12, 4, 1, 14, 6, 2, 11, 5, 10, 8, 13)]
     )
-    assert len(receiver.inbox()) == 16
-    view = receiver.view()
+    assert len(await receiver.inbox()) == 16
+    view = await receiver.view()
     assert (view["task_version"], view["last_event_id"]) == (16, an_id(16))
     assert view["applied_events"] == sum(answer.applied for answer in answers)
-    assert sum(receiver.applied_flags().values()) == view["applied_events"]
+    assert sum((await receiver.applied_flags()).values()) == view["applied_events"]
 
 
 async def test_consumers_and_queues_do_not_see_each_other(receiver: Bench) -> None:
@@ -209,8 +209,8 @@ async def test_consumers_and_queues_do_not_see_each_other(receiver: Bench) -> No
     for consumer, queue in ((NAME, QUEUE), (NAME, other_queue), ("other", QUEUE)):
         store = receiver.store(consumer_name=consumer, queue_id=queue)
         assert await store.apply(an_event(1, queue_id=queue)) == FIRST
-    assert len(receiver.inbox()) == len(receiver.views()) == 3
-    assert [view["applied_events"] for view in receiver.views()] == [1, 1, 1]
+    assert len(await receiver.inbox()) == len(await receiver.views()) == 3
+    assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
 async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(receiver: Bench) -> None:
@@ -220,42 +220,42 @@ async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(rece
     submitted = event_bytes(1).replace(b"task.succeeded", b"task.submitted").replace(b"SUCCEEDED", b"WAITING")
     with pytest.raises(InvalidEvent, match="is not a result event"):
         await store.apply(Event.parse(submitted))
-    assert receiver.inbox() == receiver.views() == []
+    assert await receiver.inbox() == await receiver.views() == []
 
 
 async def test_a_failing_view_update_leaves_no_inbox_row(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=1))
-    before = receiver.inbox(), receiver.views()
+    before = await receiver.inbox(), await receiver.views()
     async with receiver.locked_views():
         with pytest.raises(NotCommitted) as raised:
             await store.apply(an_event(2, version=2))
         assert (raised.value.errno, raised.value.kind) == (1205, Kind.RETRY)
-        assert (receiver.inbox(), receiver.views()) == before
+        assert (await receiver.inbox(), await receiver.views()) == before
     assert await store.apply(an_event(2, version=2)) == FIRST
 
 
 async def test_a_unique_key_that_somebody_added_refuses_events_and_lets_none_into_another_tasks_view(
     receiver: Bench,
 ) -> None:
-    receiver.sql("ALTER TABLE receiver_task_views ADD UNIQUE KEY uq_wrong (state)")
+    await receiver.sql("ALTER TABLE receiver_task_views ADD UNIQUE KEY uq_wrong (state)")
     store = receiver.store()
     tasks = [an_id(number, kind="c") for number in range(3)]
     await store.apply(an_event(1, task_id=tasks[0]))
     await store.apply(an_event(2, task_id=tasks[1], event_type="task.failed"))
-    before = receiver.inbox(), receiver.views()
+    before = await receiver.inbox(), await receiver.views()
     # An UPDATE of one task's view meets another's row; so does an INSERT, which MySQL would turn into its UPDATE.
     for refused in (an_event(3, version=2, task_id=tasks[1]), an_event(4, version=2, task_id=tasks[2])):
         with pytest.raises(NotCommitted) as raised:
             await store.apply(refused)
         assert raised.value.kind is Kind.CONFIGURATION
         assert raised.value.reason == "receiver_task_views unique key is (state), needed: none such"
-    assert (receiver.inbox(), receiver.views()) == before
+    assert (await receiver.inbox(), await receiver.views()) == before
 
 
 async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(receiver: Bench) -> None:
-    receiver.sql("CREATE TABLE seen (task_id VARCHAR(32) PRIMARY KEY)")
-    receiver.sql(
+    await receiver.sql("CREATE TABLE seen (task_id VARCHAR(32) PRIMARY KEY)")
+    await receiver.sql(
         "CREATE TRIGGER once AFTER INSERT ON receiver_inbox FOR EACH ROW"
         " INSERT INTO seen VALUES (JSON_UNQUOTE(JSON_EXTRACT(NEW.event, '$.task_id')))"
     )
@@ -265,7 +265,7 @@ async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(recei
         await store.apply(an_event(2, version=2))
     assert (raised.value.errno, raised.value.kind) == (1062, Kind.DATA)
     assert await store.apply(an_event(3, task_id=an_id(3, kind="c"))) == FIRST
-    assert list(receiver.applied_flags()) == [an_id(1), an_id(3)]
+    assert list(await receiver.applied_flags()) == [an_id(1), an_id(3)]
 
 
 async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Bench) -> None:
@@ -304,18 +304,18 @@ async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Be
         await receiver.until_waiting(2)
         release.set()
     assert sorted(task.result().duplicate for task in racers) == [False, True]
-    assert len(receiver.inbox()) == 1
-    assert receiver.view()["applied_events"] == 1
+    assert len(await receiver.inbox()) == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=3))
-    before = receiver.views()
-    receiver.sql("DELETE FROM receiver_inbox")
+    before = await receiver.views()
+    await receiver.sql("DELETE FROM receiver_inbox")
     assert await store.apply(an_event(1, version=3)) == Applied(applied=True, duplicate=True)
-    assert receiver.applied_flags() == {an_id(1): 1}
-    assert receiver.views() == before
+    assert await receiver.applied_flags() == {an_id(1): 1}
+    assert await receiver.views() == before
 
 
 @pytest.mark.parametrize(
@@ -335,8 +335,8 @@ async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(
 async def test_a_result_comes_back_digit_for_digit(receiver: Bench, result: str) -> None:
     given = Event.parse(event_bytes(1, result=msgspec.Raw(result.encode())))
     await receiver.store().apply(given)
-    assert receiver.view()["result"] == result
-    (row,) = receiver.inbox()
+    assert (await receiver.view())["result"] == result
+    (row,) = await receiver.inbox()
     assert f'"result":{result}' in row["event"]
     assert row["event"] == given.text
 
@@ -346,19 +346,19 @@ async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: Bench) -
     assert 240 * 1024 < len(result) < 256 * 1024
     given = Event.parse(event_bytes(1, result=msgspec.Raw(result.encode())))
     await receiver.store().apply(given)
-    assert receiver.view()["result"] == result
-    assert receiver.inbox()[0]["event"] == given.text
+    assert (await receiver.view())["result"] == result
+    assert (await receiver.inbox())[0]["event"] == given.text
     assert await receiver.store().apply(given) == Applied(applied=True, duplicate=True)
 
 
 async def test_a_missing_result_is_sql_null_also_after_a_version_that_had_one(receiver: Bench) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=1))
-    assert receiver.view()["result"] is None
+    assert (await receiver.view())["result"] is None
     await store.apply(an_event(2, version=2, result={"a": 1}))
-    assert receiver.view()["result"] == '{"a":1}'
+    assert (await receiver.view())["result"] == '{"a":1}'
     await store.apply(an_event(3, version=3))
-    assert receiver.view()["result"] is None
+    assert (await receiver.view())["result"] is None
 
 
 @pytest.mark.parametrize(
@@ -369,7 +369,7 @@ async def test_a_state_that_is_no_success_stays_what_it_is(receiver: Bench, even
     store = receiver.store()
     await store.apply(an_event(1, version=1))
     await store.apply(an_event(2, version=2, event_type=event_type))
-    assert receiver.view()["state"] == state
+    assert (await receiver.view())["state"] == state
 
 
 async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_insert(
@@ -384,14 +384,14 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
         nonlocal looks
         looks += 1
         if looks == 1:
-            receiver.sql("DELETE FROM receiver_inbox")
-            receiver.sql("DELETE FROM receiver_task_views")
+            await receiver.sql("DELETE FROM receiver_inbox")
+            await receiver.sql("DELETE FROM receiver_task_views")
         return await look(records, deadline)
 
     monkeypatch.setattr(store, "_known", take_it_away_and_look)
     assert await store.apply(an_event(1)) == FIRST
     assert looks == 1
-    assert receiver.view()["applied_events"] == 1
+    assert (await receiver.view())["applied_events"] == 1
 
 
 async def _apply_all(receiver: Bench, events: list[Event]) -> list[Applied]:

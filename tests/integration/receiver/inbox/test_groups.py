@@ -62,13 +62,13 @@ async def test_a_set_is_one_transaction_also_with_known_stale_and_conflicting_ev
         assert proxy.round_trips() - before < 20
     assert (known, stale.outcome, type(version), type(content)) == (KNOWN, "stale", VersionConflict, EventConflict)
     assert rest == [FIRST] * 200
-    assert (len(receiver.inbox()), len({row["accepted_at"] for row in receiver.inbox()})) == (401, 2)
-    assert sum(view["applied_events"] for view in receiver.views()) == 400
+    assert (len(await receiver.inbox()), len({row["accepted_at"] for row in await receiver.inbox()})) == (401, 2)
+    assert sum(view["applied_events"] for view in await receiver.views()) == 400
 
 
 async def test_an_event_that_the_database_refuses_is_found_by_halving(receiver):
     store, given = grouped(receiver), events(0, 256)
-    receiver.sql(f"ALTER TABLE receiver_inbox ADD CHECK (event_id <> '{given[77].event_id}')")
+    await receiver.sql(f"ALTER TABLE receiver_inbox ADD CHECK (event_id <> '{given[77].event_id}')")
     verdicts = await apply_set(store, given)
     assert verdicts.pop(77).errno == 3819
     assert verdicts == [FIRST] * 255
@@ -84,7 +84,7 @@ async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(re
     ]
     assert await apply_all(store, given) == [FIRST] * len(given)
     assert store.tally.alone_after_group == 0
-    assert [(view["task_version"], view["applied_events"]) for view in receiver.views()] == [(8, 8)] * 4
+    assert [(view["task_version"], view["applied_events"]) for view in await receiver.views()] == [(8, 8)] * 4
 
 
 async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(receiver: Bench) -> None:

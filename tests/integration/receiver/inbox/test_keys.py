@@ -21,16 +21,16 @@ INBOX_KEY = ("consumer_name", "queue_id", "event_id")
 VIEW_KEY = ("consumer_name", "queue_id", "task_id")
 
 
-def inbox_insert(receiver: Bench, key: dict[str, str]) -> None:
-    receiver.sql(
+async def inbox_insert(receiver: Bench, key: dict[str, str]) -> None:
+    await receiver.sql(
         "INSERT INTO receiver_inbox (consumer_name, queue_id, event_id, event, event_sha256, applied, accepted_at)"
         " VALUES (%s, %s, %s, '{}', '', 1, UTC_TIMESTAMP(6))",
         *(key[name] for name in INBOX_KEY),
     )
 
 
-def view_insert(receiver: Bench, key: dict[str, str]) -> None:
-    receiver.sql(
+async def view_insert(receiver: Bench, key: dict[str, str]) -> None:
+    await receiver.sql(
         "INSERT INTO receiver_task_views (consumer_name, queue_id, task_id, task_version, last_event_id, state,"
         " applied_events, created_at, updated_at)"
         " VALUES (%s, %s, %s, 1, '', '', 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6))",
@@ -47,15 +47,15 @@ async def test_look_alikes_are_different_keys(receiver: Bench, table: str, colum
     for value in LOOK_ALIKES:
         insert(receiver, {**dict.fromkeys(names, "x"), column: value})
     for value in LOOK_ALIKES:
-        found = receiver.sql(f"SELECT {column} AS found FROM {table} WHERE {column} = %s", value)
+        found = await receiver.sql(f"SELECT {column} AS found FROM {table} WHERE {column} = %s", value)
         assert found == [{"found": value}]
 
 
 async def test_receiver_names_that_differ_in_case_are_different_consumers(receiver: Bench) -> None:
     for name in ("view", "View", "VIEW"):
         assert await receiver.store(consumer_name=name).apply(an_event(1)) == Applied(applied=True, duplicate=False)
-    assert {row["consumer_name"] for row in receiver.inbox()} == {"view", "View", "VIEW"}
-    assert [view["applied_events"] for view in receiver.views()] == [1, 1, 1]
+    assert {row["consumer_name"] for row in await receiver.inbox()} == {"view", "View", "VIEW"}
+    assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("name", ["MARK_STALE", "SELECT_RECORDED", "SELECT_VERSIONS", "SELECT_VIEW"])
@@ -64,7 +64,7 @@ async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench, n
     store = receiver.store()
     for number in range(50):
         await store.apply(an_event(number, task_id=an_id(number, kind="c")))
-    receiver.sql("ANALYZE TABLE receiver_inbox, receiver_task_views")
+    await receiver.sql("ANALYZE TABLE receiver_inbox, receiver_task_views")
     statement: Statement = getattr(statements, name)
     record = record_of(an_event(1, task_id=an_id(1, kind="c")), consumer_name=NAME, queue_id=QUEUE)
     given: dict[str, str | int | None] = {**record.identity, **record.view}

@@ -81,7 +81,7 @@ async def test_every_answer_and_every_row_is_the_models(receiver_dsns: ReceiverD
             expected = model.apply(event)
             assert await answer(dice.choice(stores), event) == expected, f"seed {seed}, step {step}, {event}"
             met.add(expected)
-        assert_rows(receiver, model)
+        await assert_rows(receiver, model)
     assert met == EVERY_ANSWER
 
 
@@ -103,17 +103,17 @@ async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alon
         answers = await asyncio.gather(*(answer(store, event) for event in group))
         assert answers == expected, f"seed {seed}, step {step}"
         met.update(expected)
-    assert_rows(receiver, model)
+    await assert_rows(receiver, model)
     assert met == EVERY_ANSWER
     tally = store.tally
     assert 0 == tally.alone_after_group < tally.grouped
 
 
-def assert_rows(receiver: Bench, model: Model) -> None:
-    inbox = {row["event_id"]: (row["event_sha256"], bool(row["applied"])) for row in receiver.inbox()}
+async def assert_rows(receiver: Bench, model: Model) -> None:
+    inbox = {row["event_id"]: (row["event_sha256"], bool(row["applied"])) for row in await receiver.inbox()}
     views = {
         row["task_id"]: (row["task_version"], row["last_event_id"], row["result"], row["applied_events"])
-        for row in receiver.views()
+        for row in await receiver.views()
     }
     assert inbox == model.inbox
     assert views == model.views

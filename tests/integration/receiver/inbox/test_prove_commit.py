@@ -29,22 +29,22 @@ async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(re
     store = receiver.store()
     for number in range(3):
         await store.apply(an_event(number, version=number + 1))
-    before, logged = (receiver.inbox(), receiver.views()), _log_position(receiver)
+    before, logged = (await receiver.inbox(), await receiver.views()), await _log_position(receiver)
     assert await store.prove_commit()
-    assert _log_position(receiver) > logged
-    assert (receiver.inbox(), receiver.views()) == before
+    assert await _log_position(receiver) > logged
+    assert (await receiver.inbox(), await receiver.views()) == before
 
 
 async def test_without_an_event_there_is_nothing_to_commit(receiver: Bench) -> None:
     assert not await receiver.store().prove_commit()
     await receiver.store(consumer_name="other").apply(an_event(1))
     assert not await receiver.store().prove_commit()
-    assert len(receiver.inbox()) == 1
+    assert len(await receiver.inbox()) == 1
 
 
 async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1))
-    before, release = receiver.inbox(), asyncio.Event()
+    before, release = await receiver.inbox(), asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         held = proxy.arm(HoldCommit(release))
         store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
@@ -58,7 +58,7 @@ async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(
         release.set()
         await held.wait_finished(10)
         assert await store.prove_commit()
-    assert receiver.inbox() == before
+    assert await receiver.inbox() == before
 
 
 @pytest.mark.parametrize("events", [1, 2, 20])
@@ -77,6 +77,6 @@ async def test_others_start_while_the_commit_of_one_start_hangs(receiver: Bench,
         await asyncio.gather(hanging, return_exceptions=True)
 
 
-def _log_position(receiver: Bench) -> tuple[str, int]:
-    (status,) = receiver.sql("SHOW BINARY LOG STATUS")
+async def _log_position(receiver: Bench) -> tuple[str, int]:
+    (status,) = await receiver.sql("SHOW BINARY LOG STATUS")
     return status["File"], status["Position"]

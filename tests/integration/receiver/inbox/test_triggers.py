@@ -44,17 +44,19 @@ KNOWN = Applied(applied=True, duplicate=True)
 
 @pytest.mark.parametrize(("table", "time", "body"), TRIGGERS)
 async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: str, body: str) -> None:
-    receiver.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
-    receiver.sql("INSERT INTO audit (note) VALUES ('a'), ('b'), ('c')")
-    receiver.sql("CREATE PROCEDURE note_it() BEGIN INSERT INTO audit (note) VALUES ('p'); SELECT 1 INTO @seen; END")
-    receiver.sql(f"ALTER TABLE {table} ADD COLUMN noted INT NULL")
-    receiver.sql(f"CREATE TRIGGER noting {time} ON {table} FOR EACH ROW {body}")
+    await receiver.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
+    await receiver.sql("INSERT INTO audit (note) VALUES ('a'), ('b'), ('c')")
+    await receiver.sql(
+        "CREATE PROCEDURE note_it() BEGIN INSERT INTO audit (note) VALUES ('p'); SELECT 1 INTO @seen; END"
+    )
+    await receiver.sql(f"ALTER TABLE {table} ADD COLUMN noted INT NULL")
+    await receiver.sql(f"CREATE TRIGGER noting {time} ON {table} FOR EACH ROW {body}")
     store = receiver.store()
 
     assert await store.apply(an_event(1, version=4)) == FIRST
     assert await store.apply(an_event(2, version=5)) == FIRST
     assert await store.apply(an_event(3, version=3)) == STALE
-    kept = receiver.view()
+    kept = await receiver.view()
     assert (kept["task_version"], kept["last_event_id"], kept["applied_events"]) == (5, an_id(2), 2)
 
     for _ in range(2):
@@ -64,16 +66,16 @@ async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: s
         await store.apply(an_event(2, version=5, result="other"))
     assert await store.apply(an_event(2, version=5)) == KNOWN
     assert await store.apply(an_event(3, version=3)) == Applied(applied=False, duplicate=True)
-    assert receiver.applied_flags() == {an_id(1): 1, an_id(2): 1, an_id(3): 0}
+    assert await receiver.applied_flags() == {an_id(1): 1, an_id(2): 1, an_id(3): 0}
 
-    receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", an_id(2))
+    await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", an_id(2))
     assert await store.apply(an_event(2, version=5)) == KNOWN
-    assert receiver.applied_flags() == {an_id(1): 1, an_id(2): 1, an_id(3): 0}
-    assert receiver.view() == kept
+    assert await receiver.applied_flags() == {an_id(1): 1, an_id(2): 1, an_id(3): 0}
+    assert await receiver.view() == kept
 
 
 async def test_a_triggers_own_range_error_is_no_verdict(receiver: Bench) -> None:
-    receiver.sql(
+    await receiver.sql(
         "CREATE TRIGGER broken BEFORE UPDATE ON receiver_task_views FOR EACH ROW"
         " SET NEW.applied_events = 0 - NEW.applied_events"
     )
@@ -82,7 +84,7 @@ async def test_a_triggers_own_range_error_is_no_verdict(receiver: Bench) -> None
     with pytest.raises(NotCommitted) as raised:
         await store.apply(an_event(2, version=2))
     assert (raised.value.errno, raised.value.kind) == (NOT_NEWER, Kind.DATA)
-    assert receiver.applied_flags() == {an_id(1): 1}
+    assert await receiver.applied_flags() == {an_id(1): 1}
 
 
 @pytest.mark.parametrize("version", [1, 2, 2**63 - 1, 2**63, 2**64 - 2, 2**64 - 1])
@@ -95,12 +97,14 @@ async def test_the_guard_holds_at_every_size_of_version(receiver: Bench, version
         assert await store.apply(an_event(3, version=version - 1)) == STALE
     if version < 2**64 - 1:
         assert await store.apply(an_event(4, version=version + 1)) == FIRST
-    assert receiver.view()["task_version"] == min(version + 1, 2**64 - 1)
+    assert (await receiver.view())["task_version"] == min(version + 1, 2**64 - 1)
 
 
 async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver: Bench) -> None:
-    receiver.sql("ALTER TABLE receiver_task_views ADD COLUMN noted INT NULL")
-    receiver.sql("CREATE TRIGGER noting BEFORE UPDATE ON receiver_task_views FOR EACH ROW SET NEW.noted = RAND() * 999")
+    await receiver.sql("ALTER TABLE receiver_task_views ADD COLUMN noted INT NULL")
+    await receiver.sql(
+        "CREATE TRIGGER noting BEFORE UPDATE ON receiver_task_views FOR EACH ROW SET NEW.noted = RAND() * 999"
+    )
     tasks = [an_id(number, kind="c") for number in range(4)]
     store, lane = receiver.store(), receiver.lane()
     await store.apply(an_event(1, task_id=tasks[1], version=5))
@@ -110,8 +114,8 @@ async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver
         statement, values = _together(events)
         await lane.run(lambda tx: tx.execute(statement, values), budget_s=10)
 
-    def versions() -> dict[int, int]:
-        return {tasks.index(view["task_id"]): view["task_version"] for view in receiver.views()}
+    async def versions() -> dict[int, int]:
+        return {tasks.index(view["task_id"]): view["task_version"] for view in await receiver.views()}
 
     fresh, advancing = an_event(3, task_id=tasks[0], version=1), an_event(4, task_id=tasks[1], version=6)
     for refused in (an_event(5, task_id=tasks[2], version=4), an_event(6, task_id=tasks[2], version=5)):
@@ -119,9 +123,9 @@ async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver
             with pytest.raises(NotCommitted) as raised:
                 await advance(*order)
             assert raised.value.errno == NOT_NEWER
-    assert versions() == {1: 5, 2: 5}
+    assert await versions() == {1: 5, 2: 5}
     await advance(fresh, advancing, an_event(7, task_id=tasks[3], version=1), an_event(8, task_id=tasks[3], version=2))
-    assert versions() == {0: 1, 1: 6, 2: 5, 3: 2}
+    assert await versions() == {0: 1, 1: 6, 2: 5, 3: 2}
 
 
 def _together(events: tuple[Event, ...]) -> tuple[Statement, dict[str, Parameter]]:

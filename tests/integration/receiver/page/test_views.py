@@ -37,13 +37,13 @@ from receiver.quarantine.rows import Quarantine
 from receiver.settings import ConsumeSettings
 from receiver.tally import PERIOD_S, Tally
 from tests.support.browser import BIDI, watched
+from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     message,
     outcome,
-    platform_rows,
     subscribe,
     variables_without_orbit,
 )
@@ -193,7 +193,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
     await quarantine.keep(wrong)
     for _ in range(3):
         await cancelled_task(api)
-    platform_rows(
+    await named_rows(
         platform_dsn,
         "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
         scene.settings.subscription_id,
@@ -228,7 +228,7 @@ async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, ap
         scene.tally.refuse(likely_id(100 + number), likely_id(200), Outcome.HANDLER_FAILED, FAILURE)
     for _ in range(3):
         await cancelled_task(api)
-    platform_rows(
+    await named_rows(
         platform_dsn,
         "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
         scene.settings.subscription_id,
@@ -315,7 +315,7 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
 
 
 async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) -> None:
-    receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
+    await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         found = (await client.get(f"find?id={likely_id(700)}")).text
     assert f"Its text has another id:</b> <code>{likely_id(3)}</code>" in found
@@ -326,7 +326,7 @@ async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) 
 async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
     scene: Scene, receiver: Bench, length: int
 ) -> None:
-    receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
+    await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for path in ("", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
             assert "unreadable" in (await client.get(path)).raise_for_status().text, path
@@ -360,7 +360,7 @@ async def test_a_period_that_was_counted_early_is_counted_again(
         monkeypatch.setattr(f"receiver.page.facts.{name}", seconds)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for count in (7, 60):
-            receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
+            await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
             assert f"<title>10:00: {count} stored" in (await client.get("")).text
 
 
@@ -372,18 +372,18 @@ async def test_other_machines_need_a_token() -> None:
 
 
 @pytest.mark.parametrize("statement", [OLDER, STORED], ids=["list", "count"])
-def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
-    receiver.sql(
+async def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
+    await receiver.sql(
         "INSERT INTO receiver_inbox WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 1000)"
         " SELECT %s, %s, LPAD(i, 32, '0'), '{}', '', 1, DATE '2026-01-31' + INTERVAL i HOUR FROM n",
         NAME,
         QUEUE,
     )
-    receiver.sql("ANALYZE TABLE receiver_inbox")
+    await receiver.sql("ANALYZE TABLE receiver_inbox")
     begin = datetime(2026, 2, 3, tzinfo=UTC).replace(tzinfo=None)
     given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "at": begin, "event_id": "", "count": 5}
     given |= {"begin": begin, "end": begin + timedelta(minutes=15)}
     sql = statement.sql({name: given[name] for name in statement.names}).decode()
-    ((plan,),) = (row.values() for row in receiver.sql(f"EXPLAIN FORMAT=TREE {sql}"))
+    ((plan,),) = (row.values() for row in await receiver.sql(f"EXPLAIN FORMAT=TREE {sql}"))
     assert re.search(r"Covering index (range scan|lookup) on receiver_inbox using by_time", plan), plan
     assert "Sort" not in plan

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from receiver.inbox import view_sql
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
@@ -13,7 +14,6 @@ from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull, State
-from tests.support.logs import own_logs
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
@@ -45,7 +45,7 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
     # On OceanBase, the times of statements in quick succession can be out of order.
-    receiver.sql("UPDATE receiver_quarantine SET first_seen_at = '2026-01-01', last_seen_at = '2026-01-01'")
+    await receiver.sql("UPDATE receiver_quarantine SET first_seen_at = '2026-01-01', last_seen_at = '2026-01-01'")
     for _ in range(2):
         await quarantine.keep(conflict(1))
     (entry,) = await quarantine.entries()
@@ -78,8 +78,8 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
     (entry,) = await quarantine.entries()
     assert (entry.recorded_event_id, entry.recorded_sha256) == (first.event_id, first.sha256)
     # When the other event is gone, this one is stored, and nobody has to mark it.
-    receiver.sql("DELETE FROM receiver_inbox")
-    receiver.sql("DELETE FROM receiver_task_views")
+    await receiver.sql("DELETE FROM receiver_inbox")
+    await receiver.sql("DELETE FROM receiver_task_views")
     await store.apply(second)
     assert await states(quarantine) == {entry.delivery_id: State.STORED}
 
@@ -112,21 +112,21 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
         rows._DISCARD, rows._ACCEPTED, view_sql.LAST_EVENTS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
-        plan = receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
+        plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
         for row in plan:
             assert row["table"] is None or row["key"] == "PRIMARY", (sql, row)
 
 
 async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(receiver: Bench) -> None:
     keeper = Keeper(opened(receiver))
-    receiver.sql("RENAME TABLE receiver_quarantine TO elsewhere")
-    with own_logs() as lines:
+    await receiver.sql("RENAME TABLE receiver_quarantine TO elsewhere")
+    with capture_logs() as lines:
         async with keeper.running():
             keeper.keep(*facts(1))
             async with asyncio.timeout(10):
                 while not keeper.failed:
                     await asyncio.sleep(0.01)
-            receiver.sql("RENAME TABLE elsewhere TO receiver_quarantine")
+            await receiver.sql("RENAME TABLE elsewhere TO receiver_quarantine")
             keeper.keep(*facts(2))
     assert [(line["event"], line["event_id"]) for line in lines] == [("refused event not kept", an_id(1))]
     assert "errno=1146" in lines[0]["reason"]

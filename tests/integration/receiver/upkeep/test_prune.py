@@ -67,15 +67,15 @@ async def test_without_its_result_an_event_is_still_known_and_its_view_stays(rec
     first, second = an_event(1, result={"n": "x" * 500}), an_event(2, task_id=an_id(2, kind="c"))
     for event in (first, second):
         await store.apply(event)
-    views = receiver.views()
+    views = await receiver.views()
     would = await shortened(receiver, dry_run=True)
-    assert (would.events, receiver.inbox()[0]["event"]) == (1, first.text)
+    assert (would.events, (await receiver.inbox())[0]["event"]) == (1, first.text)
     assert await shortened(receiver, without={first.event_id}) == Pruned()
     assert await shortened(receiver, datetime(2020, 1, 1)) == Pruned()  # noqa: DTZ001 - as MySQL has it
     pruned = await shortened(receiver)
     assert pruned == would
     assert (pruned.events, pruned.saved_bytes > 300) == (1, True)
-    assert "xxx" not in receiver.inbox()[0]["event"]
+    assert "xxx" not in (await receiver.inbox())[0]["event"]
     assert await shortened(receiver) == Pruned()
 
     # Orbit sends everything once more.
@@ -83,30 +83,30 @@ async def test_without_its_result_an_event_is_still_known_and_its_view_stays(rec
     assert [await receiver.store().apply(event) for event in (first, second)] == [known, known]
     with pytest.raises(EventConflict):
         await store.apply(an_event(1, result={"n": "y"}))
-    assert receiver.views() == views
+    assert await receiver.views() == views
     assert await problems(receiver) == set()
 
 
 async def test_what_a_pruned_event_can_still_repair_is_repaired(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result="kept"))
     await shortened(receiver)
-    receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
+    await receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
     assert await problems(receiver) == {("view_wrong", an_id(1))}
     assert await mended(receiver) == (1, 0)
-    assert (receiver.view()["state"], receiver.view()["result"]) == ("SUCCEEDED", '"kept"')
-    receiver.sql("UPDATE receiver_task_views SET result = NULL")
+    assert ((await receiver.view())["state"], (await receiver.view())["result"]) == ("SUCCEEDED", '"kept"')
+    await receiver.sql("UPDATE receiver_task_views SET result = NULL")
     assert await mended(receiver) == (0, 1)
-    receiver.sql("UPDATE receiver_inbox SET event = REPLACE(event, 'SUCCEEDED', 'SUCCEEDEd')")
+    await receiver.sql("UPDATE receiver_inbox SET event = REPLACE(event, 'SUCCEEDED', 'SUCCEEDEd')")
     assert await problems(receiver) == {("event_changed", an_id(1))}
 
 
 @pytest.fixture
-def deleting(receiver: Bench, mysql: MySQLServer) -> Iterator[DSN]:
+async def deleting(receiver: Bench, mysql: MySQLServer) -> Iterator[DSN]:
     """An account that may also delete rows."""
     dsn = receiver.dsns.run
-    receiver.sql(f"GRANT DELETE ON `{dsn.database}`.* TO %s@'%%'", dsn.user)
+    await receiver.sql(f"GRANT DELETE ON `{dsn.database}`.* TO %s@'%%'", dsn.user)
     yield dsn
-    receiver.sql(f"REVOKE DELETE ON `{dsn.database}`.* FROM %s@'%%'", dsn.user)
+    await receiver.sql(f"REVOKE DELETE ON `{dsn.database}`.* FROM %s@'%%'", dsn.user)
 
 
 async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(receiver: Bench, deleting: DSN) -> None:
@@ -118,19 +118,19 @@ async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(rece
     ]
     for event in events:
         await store.apply(event)
-    receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 90 DAY")
-    receiver.sql(
+    await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 90 DAY")
+    await receiver.sql(
         "UPDATE receiver_task_views SET updated_at = updated_at - INTERVAL 90 DAY WHERE task_id <> %s",
         an_id(5, kind="c"),
     )
     async with pruner(deleting) as one:
         before = await one.before(timedelta(days=30), None)
         assert (await one.tasks(before, dry_run=True)).views == 4
-        assert len(receiver.views()) == 5
+        assert len(await receiver.views()) == 5
         removed = await one.tasks(before, dry_run=False)
         assert (removed.events, removed.views) == (8, 4)
         assert await one.before(timedelta(days=30), before - timedelta(days=1)) == before - timedelta(days=1)
-    assert [view["task_id"] for view in receiver.views()] == [an_id(5, kind="c")]
+    assert [view["task_id"] for view in await receiver.views()] == [an_id(5, kind="c")]
     assert await problems(receiver) == set()
 
 
@@ -152,7 +152,7 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
         assert (await one.tasks(LATER, dry_run=False)).views == 2
 
     # The event that waits for a person is still compared with the one that was stored.
-    assert [view["task_id"] for view in receiver.views()] == [recorded.task_id]
+    assert [view["task_id"] for view in await receiver.views()] == [recorded.task_id]
     assert [entry.delivery_id for entry in await quarantine.waiting(10)] == [an_id(2, kind="d")]
     assert await retry(store, quarantine, an_id(1, kind="d")) is None
     with pytest.raises(EventConflict):
@@ -165,7 +165,7 @@ async def test_without_the_privilege_nothing_is_deleted(receiver: Bench) -> None
         with pytest.raises(NotCommitted) as raised:
             await one.tasks(LATER, dry_run=False)
     assert raised.value.errno == 1142
-    assert len(receiver.views()) == 1
+    assert len(await receiver.views()) == 1
 
 
 async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
@@ -207,7 +207,7 @@ async def test_pruning_while_events_arrive_again_and_again(
     removed += (await shortened(receiver)).events
     assert removed == tasks * versions
     assert sum(one.duplicate for one in outcomes) == len(events) // 2
-    assert {(view["task_version"], view["result"]) for view in receiver.views()} == {(versions, f'"{"x" * 99}"')}
+    assert {(view["task_version"], view["result"]) for view in await receiver.views()} == {(versions, f'"{"x" * 99}"')}
     assert await problems(receiver) == set()
 
 
@@ -219,7 +219,7 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
         await process.logged(message("in the middle"))
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert ["xxx" in row["event"] for row in receiver.inbox()] == [False] * 2 + [True] * 4
+    assert ["xxx" in row["event"] for row in await receiver.inbox()] == [False] * 2 + [True] * 4
     assert await problems(receiver) == set()
     async with asyncio.timeout(30):
         while (done := await tried(receiver)) is None:
@@ -246,18 +246,18 @@ async def test_a_check_finds_nothing_while_whole_tasks_go(
         while not removing.done():
             assert await problems(receiver) == set()
             assert (await mended(receiver))[1] == 0
-    assert receiver.inbox() == receiver.views() == []
+    assert await receiver.inbox() == await receiver.views() == []
 
 
 async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
-    receiver.sql("SET SESSION cte_max_recursion_depth = 100000")
+    await receiver.sql("SET SESSION cte_max_recursion_depth = 100000")
     with_rows = (
         "INSERT INTO receiver_inbox WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900)"
         f" SELECT '{NAME}', '{QUEUE}', LPAD(HEX(i * 1000 + %s), 32, '0'), '{{}}', '', 1, NOW() FROM n"
     )
     for part in range(20):
-        receiver.sql(with_rows, part)
-    receiver.sql("ANALYZE TABLE receiver_inbox")
+        await receiver.sql(with_rows, part)
+    await receiver.sql("ANALYZE TABLE receiver_inbox")
     given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "before": LATER, "after": "0" * 32}
     ids = [f"{number:032X}" for number in range(1000, 1100)]
     given |= {"event_ids": ids, "task_ids": ids, "event_id": ids[0], "event": "", "event_sha256": ""}
@@ -267,7 +267,7 @@ async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
         (event_sql.LOCK, 100), (event_sql.REMOVE, 100),
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
-        (plan,) = receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
+        (plan,) = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
         assert (plan["key"], plan["type"]) == ("PRIMARY", "range"), (sql, plan)
         assert "filesort" not in (plan["Extra"] or ""), (sql, plan)
         assert most is None or plan["rows"] <= most, (sql, plan)

@@ -41,7 +41,9 @@ async def test_only_the_members_that_the_handler_has_ended_well_are_acknowledged
     async with consuming(node, credentials, subscription, SetHandler(handle, 500)) as consumer:
         counts = await consumer.until(lambda counts: counts.acknowledged == 3)
     assert (sizes, counts.failed, counts.invalid) == ([5], 2, 1)
-    assert {row["task_id"] for row in deliveries(platform_dsn, subscription) if row["state"] == "ACKED"} == {*tasks[:3]}
+    assert {row["task_id"] for row in await deliveries(platform_dsn, subscription) if row["state"] == "ACKED"} == {
+        *tasks[:3]
+    }
 
 
 async def test_a_damaged_text_does_not_harm_its_set(node, credentials, api, platform_dsn):

@@ -42,7 +42,7 @@ async def test_a_task_that_was_retried_once_is_applied_once(
             await process.logged(outcome("applied"))
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-        view = receiver.view()
+        view = await receiver.view()
         assert (view["task_id"], view["state"], view["result"]) == (found[1], "SUCCEEDED", '{"text":"SAFE RETRY"}')
         # Submitted, leased, started, requeued, leased, started, succeeded.
         assert (view["task_version"], view["applied_events"]) == (7, 1)

@@ -7,7 +7,8 @@ import pytest
 from orbit.mysql.statement import Statement
 from orbit.server.records import browse, depths, replay, retention, task_reads
 from orbit.server.records.tables import tasks
-from tests.support.platform.deliveries import Shop, fresh_platform, open_node
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import Shop, open_node
 
 AT = datetime.fromisoformat("2020-01-01")
 MIDDLE = "8" + "0" * 31

@@ -12,7 +12,8 @@ from orbit.server.records import deliveries as sql
 from orbit.server.records import news
 from orbit.server.run.sweep import Sweeper
 from tests.support.database.lanes import closing, undone
-from tests.support.platform.deliveries import BUDGET_S, Shop, fresh_platform, open_node, proofs
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import BUDGET_S, Shop, open_node, proofs
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Mapping

@@ -18,9 +18,10 @@ from orbit.server.records import depths
 from orbit.server.run.monitor import Monitor
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import Wake
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, NodeProcess
 from tests.support.processes.scraped import Scraped, documented
-from tests.support.receiver.process import cancelled_task, platform_rows, subscribe
+from tests.support.receiver.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
@@ -68,14 +69,14 @@ async def test_expired_deliveries_of_all_subscriptions_of_a_queue_are_added(
         await subscribe(api)
     for _ in range(3):
         await cancelled_task(api)
-    platform_rows(
+    await named_rows(
         platform_dsn,
         "UPDATE deliveries SET state = 'EXPIRED', attempts = 5 WHERE subscription_id IN"
         " (SELECT subscription_id FROM subscriptions WHERE queue_id = %s) ORDER BY delivery_no LIMIT 4",
         api.queue_id,
     )
     paused = await subscribe(api)
-    platform_rows(platform_dsn, "UPDATE subscriptions SET enabled = 0 WHERE subscription_id = %s", paused)
+    await named_rows(platform_dsn, "UPDATE subscriptions SET enabled = 0 WHERE subscription_id = %s", paused)
     await cancelled_task(api)
     monitor = Monitor(node.platform, node.app.state.sweeper)
     metrics = Scraped((await monitor.metrics()).body.decode())
@@ -95,7 +96,7 @@ async def test_without_a_database_the_rest_is_still_there() -> None:
 
 
 @pytest.mark.parametrize("statement", [depths.TASKS, depths.DELIVERIES, depths.OVERDUE])
-def test_no_question_reads_a_whole_table_of_tasks_or_deliveries(platform_dsn: DSN, statement: Any) -> None:
-    (row,) = platform_rows(platform_dsn, f"EXPLAIN FORMAT=TREE {statement.sql().decode()}")
+async def test_no_question_reads_a_whole_table_of_tasks_or_deliveries(platform_dsn: DSN, statement: Any) -> None:
+    (row,) = await named_rows(platform_dsn, f"EXPLAIN FORMAT=TREE {statement.sql().decode()}")
     (plan,) = row.values()
     assert not re.findall(r"(?:Table|Index|index) scan on (?:tasks|deliveries|attempts|first)\b", plan), plan

@@ -17,7 +17,7 @@ from tests.support.chaos.work import persist
 from tests.support.checkout import ROOT
 from tests.support.failover.front import Front
 from tests.support.platform.clients import saved, task
-from tests.support.platform.deliveries import fresh_platform
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
 from tests.support.processes.waiting import until
 from tests.support.sdk.runners import counted, quick, running

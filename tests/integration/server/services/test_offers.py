@@ -14,7 +14,8 @@ from orbit.server.records.deliveries import LOCK_SUBSCRIPTION
 from orbit.server.services.tasks.cancel import cancel
 from orbit.server.wake import subscription_key
 from tests.support.platform import handoff
-from tests.support.platform.deliveries import Shop, event_text, fresh_platform, open_node, words
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import Shop, event_text, open_node, words
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

@@ -133,7 +133,7 @@ async def test_a_client_that_vanishes_has_its_transaction_rolled_back(table: Tab
         await query(client, f"INSERT INTO t VALUES ({number})")
         reset(client._writer)
         await table.until_thread_ends(client.thread_id())
-        assert not table.has(number)
+        assert not await table.has(number)
         await proxy.journal.wait_for(lambda e: e.point is Point.CLIENT_CLOSED, DEADLINE_S)
 
 
@@ -168,7 +168,7 @@ async def test_many_connections_at_once(table: Table) -> None:
         assert armed.fired
         assert sorted(results, key=bool) == [None] * 39 + [2013]
         assert {e.connection for e in proxy.journal} == set(range(1, 41))
-    assert table.run("SELECT COUNT(*) FROM t WHERE id BETWEEN %s AND %s", numbers[0], numbers[-1]) == [(40,)]
+    assert await table.run("SELECT COUNT(*) FROM t WHERE id BETWEEN %s AND %s", numbers[0], numbers[-1]) == [(40,)]
 
 
 async def test_an_upstream_that_is_not_there_is_a_broken_connection(table: Table) -> None:

@@ -54,7 +54,7 @@ async def test_without_a_fault_everything_passes_and_is_counted(table: Table) ->
         assert proxy.round_trips(connection) - before == 3
         assert proxy.transactions(connection) == [TransactionTrace(round_trips=3, statements=2, ended="COMMIT")]
         commit, answer = proxy.journal[-2:]
-    assert table.has(number)
+    assert await table.has(number)
     assert (commit.point, commit.command, commit.in_transaction, commit.bytes) == (Point.COMMIT, "COMMIT", True, 11)
     assert (answer.point, answer.connection, answer.bytes, answer.fired) == (Point.COMMIT_OK, connection, 11, None)
 
@@ -76,7 +76,7 @@ async def test_pymysql_logs_in_in_plain_text_though_it_would_have_tls(table: Tab
         (greeting,) = proxy.journal.at(Point.GREETING)
         assert greeting.command == "plain text only"
         await proxy.journal.wait_for(lambda e: e.point is Point.SERVER_CLOSED, DEADLINE_S)
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_a_login_with_an_empty_authentication_cache_passes(table: Table, mysql: MySQLServer) -> None:
@@ -121,7 +121,7 @@ async def test_everything_passes_in_small_pieces(table: Table, slice_bytes: int)
     number = table.fresh()
     async with MySQLProxy(table.host, table.port, slice_bytes=slice_bytes) as proxy:
         assert await table.insert_and_commit(proxy.port, number) is None
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_a_statement_and_a_row_beyond_16_mib_pass(table: Table) -> None:
@@ -141,10 +141,10 @@ async def test_the_ok_of_commit_is_dropped_and_the_row_is_there(table: Table, en
         assert await table.insert_and_commit(proxy.port, number) == LOST
         entry = await armed.wait(DEADLINE_S)
         assert (entry.point, entry.connection, entry.fired) == (Point.COMMIT_OK, 1, "DropCommitOk")
-        assert table.has(number)
+        assert await table.has(number)
         # It fires once.
         assert await table.insert_and_commit(proxy.port, other) is None
-    assert table.has(other)
+    assert await table.has(other)
 
 
 @pytest.mark.parametrize("keep", range(1, 11))
@@ -154,7 +154,7 @@ async def test_a_part_of_the_ok_is_no_ok(table: Table, keep: int) -> None:
         armed = proxy.arm(DropCommitOk(End.RST, keep_bytes=keep))
         assert await table.insert_and_commit(proxy.port, number) == LOST
         assert armed.fired
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_the_kept_bytes_are_the_first_of_the_ok(table: Table) -> None:
@@ -164,7 +164,7 @@ async def test_the_kept_bytes_are_the_first_of_the_ok(table: Table) -> None:
         proxy.arm(DropCommitOk(End.FIN, keep_bytes=10))
         client._writer.write(COMMIT)
         assert await asyncio.wait_for(client._reader.read(), DEADLINE_S) == bytes.fromhex("07000001000000000000")
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_fin_is_an_end_and_rst_is_a_break(table: Table) -> None:
@@ -189,9 +189,9 @@ async def test_after_the_dropped_ok_silence_holds_the_line(table: Table) -> None
         await query(client, f"INSERT INTO t VALUES ({number})")
         committing = asyncio.create_task(client.commit())
         await armed.wait(DEADLINE_S)
-        assert table.has(number)
+        assert await table.has(number)
         # MySQL ends the session, and even that does not reach the client.
-        table.run("KILL %s", client.thread_id())
+        await table.run("KILL %s", client.thread_id())
         await proxy.journal.wait_for(lambda e: e.point is Point.SERVER_CLOSED, DEADLINE_S)
         assert not committing.done()
         committing.cancel()
@@ -209,7 +209,7 @@ async def test_a_commit_that_is_cut_never_reaches_mysql(table: Table, end: End) 
         assert entry.thread_id is not None
         await table.until_thread_ends(entry.thread_id)
         assert proxy.journal.at(Point.COMMIT_OK) == []
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 async def test_a_commit_cut_in_silence_leaves_the_row_locked(table: Table) -> None:
@@ -224,11 +224,11 @@ async def test_a_commit_cut_in_silence_leaves_the_row_locked(table: Table) -> No
         client.close()
         await proxy.journal.wait_for(lambda e: e.point is Point.CLIENT_CLOSED, DEADLINE_S)
         with pytest.raises(OperationalError) as locked:
-            table.run("SELECT id FROM t WHERE id = %s FOR UPDATE NOWAIT", number)
+            await table.run("SELECT id FROM t WHERE id = %s FOR UPDATE NOWAIT", number)
         assert locked.value.args[0] == 3572  # the client is gone, its transaction is not
     assert entry.thread_id is not None
     await table.until_thread_ends(entry.thread_id)
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 async def test_a_client_cut_after_commit_was_forwarded_has_committed(table: Table) -> None:
@@ -238,7 +238,7 @@ async def test_a_client_cut_after_commit_was_forwarded_has_committed(table: Tabl
         assert await table.insert_and_commit(proxy.port, number) == LOST
         await armed.wait_finished(DEADLINE_S)
         assert [e.command for e in proxy.journal.at(Point.COMMIT_OK)] == ["COMMIT"]
-        assert table.has(number)
+        assert await table.has(number)
         await proxy.journal.wait_for(lambda e: e.point is Point.SERVER_CLOSED, DEADLINE_S)
 
 
@@ -253,11 +253,11 @@ async def test_a_held_commit_is_delivered_though_the_client_has_gone(table: Tabl
             entry = await armed.wait(DEADLINE_S)
             committing.cancel()
             await asyncio.wait([committing])
-        assert not table.has(number)
+        assert not await table.has(number)
         assert not armed.finished
         release.set()
         await armed.wait_finished(DEADLINE_S)
-        assert table.has(number)
+        assert await table.has(number)
         points = [e.point for e in proxy.journal if e.connection == entry.connection and e.seq >= entry.seq]
         assert points[:2] == [Point.COMMIT, Point.RELEASED]
         assert Point.COMMIT_OK in points
@@ -271,7 +271,7 @@ async def test_an_insert_waits_for_a_held_commit_and_is_a_duplicate_where_a_sele
         armed = proxy.arm(HoldCommit(asyncio.Event()))
         first = asyncio.create_task(table.insert_and_commit(proxy.port, number))
         await armed.wait(DEADLINE_S)
-        assert not table.has(number)
+        assert not await table.has(number)
         second = asyncio.create_task(asyncio.to_thread(table.run, "INSERT INTO t VALUES (%s)", number))
         await table.until_a_lock_is_waited_for()
         hold = armed.fault
@@ -294,7 +294,7 @@ async def test_a_commit_held_for_seconds_arrives_and_its_effect_ends_with_the_an
         assert armed.finished
         (released,) = proxy.journal.at(Point.RELEASED)
         assert released.at - entry.at >= 0.05
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_a_commit_that_is_never_released_never_happens(table: Table) -> None:
@@ -306,7 +306,7 @@ async def test_a_commit_that_is_never_released_never_happens(table: Table) -> No
     assert await committing == LOST
     assert entry.thread_id is not None
     await table.until_thread_ends(entry.thread_id)
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 async def test_a_held_commit_cannot_be_delivered_to_a_session_that_was_killed(table: Table) -> None:
@@ -316,14 +316,14 @@ async def test_a_held_commit_cannot_be_delivered_to_a_session_that_was_killed(ta
         armed = proxy.arm(HoldCommit(release))
         committing = asyncio.create_task(table.insert_and_commit(proxy.port, number))
         entry = await armed.wait(DEADLINE_S)
-        table.run("KILL %s", entry.thread_id)
+        await table.run("KILL %s", entry.thread_id)
         assert await committing == LOST
         release.set()
         await proxy.journal.wait_for(
             lambda e: e.point in {Point.RELEASED, Point.UNDELIVERED} and e.seq > entry.seq, DEADLINE_S
         )
         assert proxy.journal.at(Point.COMMIT_OK) == []
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 async def test_a_delayed_ok_arrives_late(table: Table) -> None:
@@ -333,7 +333,7 @@ async def test_a_delayed_ok_arrives_late(table: Table) -> None:
         armed = proxy.arm(DelayCommitOk(release))
         committing = asyncio.create_task(table.insert_and_commit(proxy.port, number))
         await armed.wait(DEADLINE_S)
-        assert table.has(number)
+        assert await table.has(number)
         assert not committing.done()
         release.set()
         assert await committing is None
@@ -359,7 +359,7 @@ async def test_an_error_in_place_of_the_ok_hides_a_commit(table: Table) -> None:
         armed = proxy.arm(ReplaceCommitOk(1598))
         assert await table.insert_and_commit(proxy.port, number) == 1598
         assert armed.fired
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_an_error_of_commit_passes_and_the_first_real_ok_is_dropped(table: Table) -> None:
@@ -375,7 +375,7 @@ async def test_an_error_of_commit_passes_and_the_first_real_ok_is_dropped(table:
         with pytest.raises(OperationalError):
             await client.commit()
         assert armed.fired
-    assert table.has(number)
+    assert await table.has(number)
 
 
 @pytest.mark.parametrize("n", [1, 2])
@@ -392,7 +392,7 @@ async def test_the_connection_is_cut_after_the_nth_statement(table: Table, n: in
         entry = await armed.wait(DEADLINE_S)
         assert entry.command == "INSERT"
         await table.until_thread_ends(client.thread_id())
-    assert not table.has(numbers[0])
+    assert not await table.has(numbers[0])
 
 
 @pytest.mark.parametrize("make", [lambda n: DropCommitOk(nth=n), lambda n: CutBeforeCommit(nth=n)])
@@ -415,7 +415,7 @@ async def test_faults_armed_one_after_another_fire_one_after_another(table: Tabl
             proxy.arm(CutBeforeCommit())
         proxy.arm(DropCommitOk())
         assert [await table.insert_and_commit(proxy.port, number) for _ in range(4)] == [LOST] * 4
-    assert table.has(number)
+    assert await table.has(number)
 
 
 async def test_a_commit_outside_a_transaction_does_not_use_a_fault_up(table: Table) -> None:
@@ -499,7 +499,7 @@ async def test_a_dark_link_is_dark_for_every_connection_until_it_is_healed(table
         await asyncio.wait(waiting)
         writer.close()
         await writer.wait_closed()
-    assert not table.has(number)
+    assert not await table.has(number)
 
 
 async def test_a_dark_link_may_begin_with_a_connect(table: Table) -> None:

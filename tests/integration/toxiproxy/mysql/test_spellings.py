@@ -71,9 +71,9 @@ NOT_A_COMMIT = [
 
 
 @pytest.fixture(scope="module")
-def table(table: Table) -> Table:
-    table.run("CREATE TABLE other (id INT PRIMARY KEY)")
-    table.run("CREATE PROCEDURE commit_it() COMMIT")
+async def table(table: Table) -> Table:
+    await table.run("CREATE TABLE other (id INT PRIMARY KEY)")
+    await table.run("CREATE PROCEDURE commit_it() COMMIT")
     return table
 
 
@@ -88,14 +88,14 @@ async def test_a_form_of_commit_is_recognised_and_its_ok_can_be_dropped(table: T
         async with table.client(proxy.port) as client:
             await begin(client, kept)
             await query(client, text)
-            assert table.has(kept)
+            assert await table.has(kept)
         armed = proxy.arm(DropCommitOk())
         async with table.client(proxy.port) as client:
             await begin(client, dropped)
             with pytest.raises(OperationalError):
                 await query(client, text)
         await armed.wait(DEADLINE_S)
-        assert table.has(dropped)
+        assert await table.has(dropped)
         assert len(proxy.journal.at(Point.COMMIT_OK)) == 2
 
 
@@ -107,7 +107,7 @@ async def commit_unrecognised(table: Table, *texts: str) -> None:
         for text in texts:
             await query(client, text.format(number))
         await proxy.journal.wait_for(lambda e: e.point is Point.UNRECOGNISED, DEADLINE_S)
-        assert table.has(number)
+        assert await table.has(number)
         assert proxy.journal.at(Point.COMMIT) == []
 
 
@@ -123,7 +123,7 @@ async def test_what_does_not_commit_is_not_taken_for_it(table: Table, text: str)
     async with MySQLProxy(table.host, table.port) as proxy, table.client(proxy.port) as client:
         await begin(client, number)
         await query(client, text.format(number))
-        assert not table.has(number)
+        assert not await table.has(number)
         assert proxy.journal.at(Point.COMMIT, Point.UNRECOGNISED) == []
 
 
@@ -142,7 +142,7 @@ async def test_a_commit_prepared_by_the_protocol_is_unrecognised(table: Table) -
         statement = (await client._read_packet())._data[1:5]
         await client._execute_command(COMMAND.COM_STMT_EXECUTE, statement + b"\x00\x01\x00\x00\x00")
         await client._read_packet()
-        assert table.has(number)
+        assert await table.has(number)
     with pytest.raises(UnrecognisedTraffic, match="COM_STMT_EXECUTE"):
         await proxy.__aexit__(None, None, None)
 
@@ -155,7 +155,7 @@ async def test_a_commit_behind_query_attributes_is_recognised(table: Table) -> N
                 await client._execute_command(COMMAND.COM_QUERY, b"\x00\x01" + text.encode())
                 await client._read_packet()
         assert [e.bytes for e in proxy.journal.at(Point.COMMIT)] == [13]
-        assert table.has(number)
+        assert await table.has(number)
 
 
 @pytest.mark.parametrize("deprecate_eof", [0, 1 << 24])

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted, Stage
@@ -15,7 +16,6 @@ from orbit.server.lookout import OTHERS_S, News
 from orbit.server.platform import Platform
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import Wake
-from tests.support.logs import own_logs
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -45,7 +45,7 @@ async def test_an_outage_is_told_once_and_so_is_its_end() -> None:
     sweeper = Scripted(outcomes, lambda: 0.0, Limits(node_poll_s=0.001))
     sweeper.swept.listen()
 
-    with own_logs() as logs:
+    with capture_logs() as logs:
         running = asyncio.create_task(sweeper.run())
         counts = [(await sweeper.swept.wait(DEADLINE_S))["count"] for _ in range(4)]
         running.cancel()

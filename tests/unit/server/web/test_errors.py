@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 from starlette.requests import ClientDisconnect
+from structlog.testing import capture_logs
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.protocol.errors import HTTP_STATUS, ApiError, ErrorCode, InvalidJSON, InvalidValue
@@ -15,7 +16,6 @@ from orbit.protocol.http.tasks import CancelTask, SubmitTask, Task
 from orbit.server.web.errors import error_response, refusal
 from orbit.server.web.http.endpoint import Endpoint
 from orbit.server.web.http.routes import ENDPOINTS
-from tests.support.logs import own_logs
 
 WORKING = Stage.WORKING
 
@@ -41,7 +41,7 @@ WORKING = Stage.WORKING
 def test_every_failure_has_a_code_and_only_faults_of_ours_are_logged(
     error: Exception, code: ErrorCode, logged: int
 ) -> None:
-    with own_logs() as logs:
+    with capture_logs() as logs:
         refused = refusal(error, "r" * 32)
 
     assert refused.code is code

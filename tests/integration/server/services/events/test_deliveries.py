@@ -26,7 +26,8 @@ from orbit.server.run.sweep import Sweeper
 from orbit.server.services.events import administration, deliveries
 from orbit.server.wake import subscription_key
 from tests.support.database.lanes import closing
-from tests.support.platform.deliveries import BUDGET_S, Row, Shop, event_text, fresh_platform, open_node, proofs, words
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import BUDGET_S, Row, Shop, event_text, open_node, proofs, words
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.server.run.sweep import Sweeper
-from tests.support.platform.deliveries import Shop, fresh_platform, open_node, words
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import Shop, open_node, words
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

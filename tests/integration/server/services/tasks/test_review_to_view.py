@@ -65,7 +65,7 @@ async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_
         await process.logged(message("consuming"))
         task_id = (await floor.under_review()).task.task_id
         await until_deliveries(platform_dsn, subscription_id, acked(1))
-        before = receiver.view()
+        before = await receiver.view()
         # An intent is no event: the view does not move.
         await api.cancel(task_id)
 
@@ -79,10 +79,10 @@ async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_
         4,
         None,
     )
-    after = receiver.view()
+    after = await receiver.view()
     assert (after["task_id"], after["state"], after["task_version"], after["result"]) == (task_id, word, 5, result)
     assert after["applied_events"] == 2
-    assert len(receiver.inbox()) == 2
+    assert len(await receiver.inbox()) == 2
 
 
 async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_stays(
@@ -107,5 +107,5 @@ async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_s
         await floor.worker.finish(report(one.attempt, result='{"text":"a"}'))
         await until_deliveries(platform_dsn, subscription_id, acked(2))
 
-    views = {view["task_id"]: (view["state"], view["task_version"], view["result"]) for view in receiver.views()}
+    views = {view["task_id"]: (view["state"], view["task_version"], view["result"]) for view in await receiver.views()}
     assert views == {old_id: ("NEEDS_REVIEW", 4, None), new_id: ("SUCCEEDED", 4, '{"text":"a"}')}

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.platform.deliveries import fresh_platform, open_node
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import open_node
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

@@ -16,7 +16,8 @@ from orbit.server.run.sweep import Sweeper
 from orbit.server.services.workers import expiry
 from orbit.server.wake import queue_key
 from tests.support.database.lanes import undone
-from tests.support.platform.deliveries import fresh_platform, open_node
+from tests.support.platform.databases import fresh_platform
+from tests.support.platform.deliveries import open_node
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Meddling, Workshop
 

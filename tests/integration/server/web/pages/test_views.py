@@ -24,8 +24,9 @@ from orbit.server.run.monitor import Monitor
 from orbit.server.web.pages import views
 from orbit.server.web.pages.views import page as serve
 from tests.support.browser import BIDI, watched
+from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
-from tests.support.receiver.process import cancelled_task, platform_rows, subscribe
+from tests.support.receiver.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -47,9 +48,9 @@ async def served(node: Node, dsn: DSN) -> AsyncIterator[str]:
     await monitor.close()
 
 
-def expire(dsn: DSN, subscription_id: str, count: int) -> None:
+async def expire(dsn: DSN, subscription_id: str, count: int) -> None:
     """Use up all attempts of some deliveries."""
-    platform_rows(
+    await named_rows(
         dsn,
         "UPDATE deliveries SET state = 'EXPIRED', attempts = 10 WHERE subscription_id = %s LIMIT %s",
         subscription_id,
@@ -60,7 +61,7 @@ def expire(dsn: DSN, subscription_id: str, count: int) -> None:
 async def reviewed_task(api: Api, dsn: DSN, **given: Any) -> str:
     """A task with three attempts, after which nobody knows what was done."""
     task_id: str = (await api.submit(**given)).json()["task"]["task_id"]
-    platform_rows(
+    await named_rows(
         dsn,
         "UPDATE tasks SET state = 'NEEDS_REVIEW', attempt_count = 3, retry_max_attempts = 3, effect_uncertain = 1,"
         " error_code = 'LEASE_EXPIRED',"
@@ -73,7 +74,7 @@ async def reviewed_task(api: Api, dsn: DSN, **given: Any) -> str:
         (2, 70, None, 50, None, "LEASE_EXPIRED", "UNSTARTED_LEASE_EXPIRED"),
         (3, 48, 47, 9, "UNKNOWN", "LEASE_EXPIRED", "RECONCILIATION_REQUIRED"),
     ):
-        platform_rows(
+        await named_rows(
             dsn,
             "INSERT INTO attempts (attempt_id, task_id, queue_id, instance_id, epoch, state, lease_secret_sha256, node,"
             " leased_at, lease_until, started_at, ended_at, outcome, error_code, decision) VALUES (%s, %s, %s, %s, %s,"
@@ -96,7 +97,7 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         for _ in range(4):
             await api.submit(handler="invoice.send")
         task_id = await reviewed_task(api, platform_dsn, handler="invoice.send")
-    expire(platform_dsn, subscription_id, 2)
+    await expire(platform_dsn, subscription_id, 2)
     async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 635}) as browser:
         await browser.open(url)
         assert "orders" in await browser.text()
@@ -126,7 +127,7 @@ async def test_a_queue_leads_to_all_its_schedules(
         await client.run_schedule("now", "nightly")
         await client.pause_schedule("stock")
         failing = "UPDATE schedules SET last_error = %s WHERE queue_id = %s AND name = 'nightly'"
-        platform_rows(platform_dsn, failing, BAD, own.queue_id)
+        await named_rows(platform_dsn, failing, BAD, own.queue_id)
         await browser.open(url)
         assert "A schedule fails" in await browser.text()
         await browser.open(f"{url}/find?id={own.queue_id}")
@@ -150,8 +151,8 @@ async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
     subscription_id = await subscribe(api)
     cancelled = await cancelled_task(api)
     task_id = await reviewed_task(api, platform_dsn, payload={"name": "Personal Data"})
-    platform_rows(platform_dsn, "UPDATE tasks SET handler = %s WHERE task_id = %s", BAD, task_id)
-    expire(platform_dsn, subscription_id, 1)
+    await named_rows(platform_dsn, "UPDATE tasks SET handler = %s WHERE task_id = %s", BAD, task_id)
+    await expire(platform_dsn, subscription_id, 1)
     async with served(node, platform_dsn) as url, watched(chromium) as browser:
         page = browser.page
         await browser.open(url)
@@ -183,10 +184,10 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
     submitted = [(await api.submit()).json()["task"]["task_id"] for _ in range(4)]
     submitted += [await cancelled_task(api) for _ in range(3)]
     # Several tasks can change at the same time.
-    platform_rows(
+    await named_rows(
         platform_dsn, "UPDATE tasks SET updated_at = created_at - INTERVAL 1 HOUR WHERE queue_id = %s", api.queue_id
     )
-    platform_rows(
+    await named_rows(
         platform_dsn, "UPDATE tasks SET updated_at = %s WHERE queue_id = %s LIMIT 4", "2026-01-31", api.queue_id
     )
     found: list[str] = []
@@ -204,7 +205,7 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
 async def test_it_works_on_a_phone_without_scripts(node: Node, platform_dsn: DSN, api: Api, chromium: Browser) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
-    expire(platform_dsn, subscription_id, 1)
+    await expire(platform_dsn, subscription_id, 1)
     task_id = await reviewed_task(api, platform_dsn)
     phone = {"viewport": {"width": 320, "height": 640}, "java_script_enabled": False, "color_scheme": "dark"}
     async with served(node, platform_dsn) as url, watched(chromium, **phone) as browser:
@@ -236,11 +237,11 @@ STATEMENTS = {name: one for name, one in vars(browse).items() if isinstance(one,
 
 
 @pytest.mark.parametrize("name", STATEMENTS)
-def test_no_question_reads_a_whole_table(platform_dsn: DSN, name: str) -> None:
+async def test_no_question_reads_a_whole_table(platform_dsn: DSN, name: str) -> None:
     given: dict[str, Any] = dict.fromkeys(STATEMENTS[name].names, "0" * 32)
     given |= {"at": "2026-01-31", "states": ["FAILED"], "count": 3}
     sql = STATEMENTS[name].sql({one: given[one] for one in STATEMENTS[name].names}).decode()
-    (row,) = platform_rows(platform_dsn, f"EXPLAIN FORMAT=TREE {sql}")
+    (row,) = await named_rows(platform_dsn, f"EXPLAIN FORMAT=TREE {sql}")
     (plan,) = row.values()
     assert not re.findall(
         r"(?:Table|Index|index) scan on (?:tasks|deliveries|attempts|events|evidence|audit)\b", plan

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
+from structlog.testing import capture_logs
+
 from orbit.mysql.pool import LanePool
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.events.frames import Capacity, Delivery, Hello
@@ -15,7 +17,6 @@ from orbit.runtime.lease_clock import now
 from orbit.server.services.access import authenticate
 from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.web.sessions.consumer import Consumer
-from tests.support.logs import own_logs
 from tests.support.platform.nodes import Api, Node, running_node, unswept_node
 from tests.support.platform.rows import sql, waiting_for_lock
 from tests.support.processes.waiting import until
@@ -221,7 +222,7 @@ async def test_a_consumer_gets_what_its_claim_has_leased_with_a_late_commit(
 ) -> None:
     commit = asyncio.Event()
     subscription_id, task_id = await subscribed(api, "task.submitted"), await submitted(api)
-    with own_logs() as logs:
+    with capture_logs() as logs:
         async with (
             behind_a_proxy(platform_dsn) as (proxy, node),
             EventsClient.open(node.base_url, credentials["token"], subscription_id) as consumer,

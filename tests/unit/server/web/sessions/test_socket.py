@@ -8,13 +8,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from starlette.websockets import WebSocket
+from structlog.testing import capture_logs
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import ClientSession, ServerSession
 from orbit.protocol.worker.frames import VOCABULARY, Capacity, Welcome
 from orbit.server.web.sessions.socket import Conversation
-from tests.support.logs import own_logs
 from tests.support.wire.worker_client import registration
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ async def test_a_client_that_leaves_before_several_answers_is_no_defect() -> Non
     service, client, limits = Slow(), ClientSession(VOCABULARY), Limits()
     valid: Any = partial(asyncio.sleep, 0)
     conversation = Conversation(socket, ServerSession(VOCABULARY, limits), service, limits, valid)
-    with own_logs() as lines:
+    with capture_logs() as lines:
         running = asyncio.create_task(conversation.run())
         say(client.hello(registration(QUEUE_ID), new_id()))
         client.receive((await sent.get())["text"].encode())

@@ -1,0 +1,33 @@
+"""The event loop of the tests. Each test file has its own, and nothing may block it or outlive it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import pymysql
+import pytest
+
+from tests.support.timeouts import RecordingLoop
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def pytest_asyncio_loop_factories():
+    return {"recording": RecordingLoop}
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_blocking_sql() -> Iterator[None]:
+    """Fail a test that uses the blocking driver on the loop which also serves its nodes and proxies."""
+    send = pymysql.Connection._execute_command
+
+    def checked(connection, *command):
+        if isinstance(asyncio._get_running_loop(), RecordingLoop):
+            pytest.fail("blocking SQL on the event loop; use tests.support.database.admin or asyncio.to_thread")
+        return send(connection, *command)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pymysql.Connection, "_execute_command", checked)
+        yield

@@ -1,0 +1,46 @@
+"""Empty platform databases for tests."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from orbit.sandbox import PLATFORM_PRIVILEGES
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.server.records.migrate import migrate
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit.mysql.dsn import DSN
+    from orbit.sandbox import MySQLServer
+
+_migrated: list[str] = []
+"""The statements that create what the migrations have left. They take a third of the time."""
+
+
+@contextmanager
+def fresh_platform(mysql: MySQLServer) -> Iterator[DSN]:
+    """A migrated platform database, which is dropped at the end. It blocks, so use it in a synchronous fixture."""
+    database = mysql.create_database("platform")
+    try:
+        dsn = mysql.create_account(database, PLATFORM_PRIVILEGES)
+        with admin_cursor(database.admin) as cursor:
+            if _migrated:
+                for statement in _migrated:
+                    cursor.execute(statement)
+            else:
+                migrate(dsn)
+                _migrated.extend(list(_statements(cursor)))
+        yield dsn
+    finally:
+        mysql.drop_database(database)
+
+
+def _statements(cursor) -> Iterator[str]:
+    cursor.execute("SHOW TABLES")
+    for (table,) in cursor.fetchall():
+        cursor.execute(f"SHOW CREATE TABLE {table}")
+        yield cursor.fetchone()[1]
+        cursor.execute(f"SELECT * FROM {table}")
+        yield from [cursor.mogrify(f"INSERT INTO {table} VALUES %s", (row,)) for row in cursor.fetchall()]
