@@ -16,9 +16,10 @@ from orbit.sandbox import PLATFORM_PRIVILEGES, mysql_server
 from orbit.server.records.migrate import migrate
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
 from tests.support.processes.prometheus import Prometheus, prometheus
+from tests.support.processes.waiting import until
 from tests.support.receiver.bench import Bench, bench
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
@@ -67,10 +68,14 @@ class Running:
 @asynccontextmanager
 async def running(folder: Path, *, platform: MySQLServer, receiver: MySQLServer) -> AsyncIterator[Running]:
     """Start everything, with the databases of Orbit and of the receiver on these servers."""
-    dsn = platform.create_account(platform.create_database("platform"), PLATFORM_PRIVILEGES)
-    await asyncio.to_thread(migrate, dsn)
+
+    def create_databases() -> tuple[DSN, ReceiverDSNs]:
+        dsn = platform.create_account(platform.create_database("platform"), PLATFORM_PRIVILEGES)
+        migrate(dsn)
+        return dsn, receiver_accounts(receiver, receiver.create_database("receiver"))
+
+    dsn, accounts = await asyncio.to_thread(create_databases)
     credentials = await fresh_credentials(dsn)
-    accounts = receiver_accounts(receiver, receiver.create_database("receiver"))
     async with (
         bench(accounts) as tables,
         NodeProcess(dsn, options=("--metrics", "127.0.0.1:0")) as node,
@@ -81,6 +86,7 @@ async def running(folder: Path, *, platform: MySQLServer, receiver: MySQLServer)
         )
         async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
             (line,) = await process.logged(message("monitoring"))
+            await until(lambda: any('"monitoring"' in one for one in node.log))
             (metrics,) = [one for one in map(json.loads, node.log) if one["message"] == "monitoring"]
             await process.logged(message("consuming"))
             async with prometheus(folder, {"receiver": line["address"], "orbit": metrics["address"]}) as watching:
@@ -134,7 +140,7 @@ async def test_a_refused_event_an_expired_delivery_and_dead_processes(tmp_path: 
 
 @pytest.mark.timeout(300)
 async def test_each_database_that_stops_has_an_alert_of_its_own(tmp_path: Path, own_mysql: MySQLServer) -> None:
-    with mysql_server(os.environ, own=True) as other:
+    with await asyncio.to_thread(mysql_server, os.environ, own=True) as other:
         assert own_mysql.control is not None
         assert other.control is not None
         async with running(tmp_path, platform=other, receiver=own_mysql) as system:

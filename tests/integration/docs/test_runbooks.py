@@ -4,10 +4,9 @@ import re
 
 import pytest
 
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.services.schedules.fire import fire_due
 from tests.support.contract.pages import Page
-from tests.support.database.admin import named_rows
+from tests.support.database.admin import named_rows, session
 from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import running_node
 from tests.support.receiver.bench import NAME
@@ -17,7 +16,7 @@ from tests.support.wire.events import QUEUE, TASK, an_event, an_id
 
 @pytest.fixture
 def platform_dsn(mysql):
-    """Not the shared platform, because the runbook pauses every queue."""
+    """One for each test, because the runbook pauses every queue."""
     with fresh_platform(mysql) as dsn:
         yield dsn
 
@@ -84,17 +83,15 @@ async def test_after_a_restore_no_occurrence_comes_again(node, api, platform_dsn
     await api.http.post("/v1/schedules/resting/pause")
 
     # In one transaction, because the node must not see the backup before the runbook has changed it.
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("BEGIN")
-        cursor.execute(
+    async with session(platform_dsn) as admin:
+        await admin.sql("BEGIN")
+        await admin.sql(
             "UPDATE schedules SET next_at = next_at - INTERVAL 3 HOUR, due_at = next_at, catch_up_until = next_at,"
             " last_error = 'old' WHERE name = 'report'"
         )
-        for statement in statements("production.md", ("SELECT", "UPDATE")):
-            cursor.execute(statement)
-            if cursor.description:
-                noted = [name for name, *_ in cursor.fetchall()]
-        cursor.execute("COMMIT")
+        runbook = statements("production.md", ("SELECT", "UPDATE"))
+        noted = [name for statement in runbook for name, *_ in await admin.sql(statement)]
+        await admin.sql("COMMIT")
     await fire_due(node.platform)
     assert await named_rows(platform_dsn, "SELECT operation_key FROM tasks") == []
 

@@ -63,7 +63,7 @@ def ports_are_closed(stderr: str, *, servers: int) -> None:
 
 
 @pytest.mark.usefixtures("commands")
-@pytest.mark.parametrize("linux", [True, False], ids=["linux", "without_linux"])
+@pytest.mark.parametrize("linux", [True, pytest.param(False, marks=pytest.mark.long)], ids=["linux", "without_linux"])
 def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs, linux: bool) -> None:
     if not linux:
         runs.take_linux_away()
@@ -86,6 +86,7 @@ def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs, linux: 
     runs.nothing_is_left()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("commands")
 def test_make_demo_lost_commit_shows_the_dropped_ok_and_prints_the_same_lines(runs: Runs) -> None:
     process = runs.launch("sh", "-c", recipe("demo-lost-commit"))

@@ -12,6 +12,8 @@ from tests.support.processes.linux import NEEDS
 from tests.support.processes.sandbox_runs import Runs, line, rest
 from tests.support.processes.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 OWNER = """
 import signal
 from orbit.sandbox.processes.child import spawn

@@ -12,6 +12,8 @@ from bench.harness.agent import Agent, AgentFailed
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.long
+
 
 def test_a_failed_command_shows_the_end_of_the_log(tmp_path: Path) -> None:
     environ = os.environ | {"ORBIT_RECEIVER_DSN": "mysql://nobody@127.0.0.1:1/nothing"}

@@ -15,6 +15,8 @@ from tests.support.database.docker_engine import Engine, NoEngine, docker_engine
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.long
+
 # In a process of its own: testcontainers reads its settings when it is imported.
 FAULTS = """
 import json, os, socket, sys

@@ -97,6 +97,8 @@ def test_stop_shuts_down_cleanly_and_start_brings_the_same_server_back(own_mysql
     assert connect_refused(own_mysql.admin)
     control(own_mysql).start()
     assert ask(own_mysql.admin, "SELECT @@server_uuid") == uuid
+    with pytest.raises(SandboxError, match="already running"):
+        control(own_mysql).start()
 
 
 def test_a_paused_server_accepts_and_does_not_answer_until_it_is_resumed(own_mysql: MySQLServer) -> None:
@@ -120,11 +122,6 @@ def test_a_paused_server_can_be_ended(own_mysql: MySQLServer) -> None:
     own_mysql.close()
 
     wait_until_gone(pid)
-
-
-def test_starting_a_running_server_is_an_error(own_mysql: MySQLServer) -> None:
-    with pytest.raises(SandboxError, match="already running"):
-        control(own_mysql).start()
 
 
 def test_a_package_that_the_archive_did_not_sign_is_refused(tmp_path: Path) -> None:

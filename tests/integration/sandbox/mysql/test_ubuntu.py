@@ -15,6 +15,8 @@ import pytest
 
 from orbit.sandbox.mysql import debian
 
+pytestmark = pytest.mark.long
+
 ARCHIVE = r"""
 export GNUPGHOME="$(mktemp -d /tmp/gpg.XXXXXX)"  # short, because it holds a socket
 trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
