@@ -1,8 +1,9 @@
-"""The event loop of the tests. Each test file has its own, and nothing may block it or outlive it."""
+"""The event loop of the tests. Each test file has its own, and nothing may block it."""
 
 from __future__ import annotations
 
 import asyncio
+import gc
 from typing import TYPE_CHECKING
 
 import pymysql
@@ -16,6 +17,11 @@ if TYPE_CHECKING:
 
 def pytest_asyncio_loop_factories():
     return {"recording": RecordingLoop}
+
+
+def pytest_collection_finish() -> None:
+    # A full garbage collection would otherwise look at thousands of collected tests, and stall the loop meanwhile.
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)
