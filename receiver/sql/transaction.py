@@ -10,7 +10,7 @@ from inspect import CORO_CREATED, getcoroutinestate
 from types import CoroutineType, MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
 
-from sqlalchemy import URL, Connection, Engine, TextClause, text
+from sqlalchemy import URL, Connection, Engine, TextClause, event, text
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
@@ -20,6 +20,7 @@ from sqlalchemy.types import NullType
 from sqlalchemy.util import greenlet_spawn
 
 from receiver.sql.dbapi import GuardedConnection, Listed
+from receiver.sql.errors import on_error
 from receiver.sql.guard import ENDS, NotAllowed
 
 if TYPE_CHECKING:
@@ -159,6 +160,7 @@ def _engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
     dialect = MySQLDialect_aiomysql(dbapi=MySQLDialect_aiomysql.import_dbapi())
     engine = Engine(NullPool(another), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
+    event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
 
 
