@@ -1,4 +1,4 @@
-"""No link in a page is broken."""
+"""No link in a page is broken, and the index of the manual has every page."""
 
 from __future__ import annotations
 
@@ -33,6 +33,10 @@ def test_every_link_leads_somewhere(page: Path) -> None:
         file = (page.parent / path).resolve() if path else page
         assert file.exists(), target
         assert not anchor or anchor in anchors(file), target
+
+
+def test_the_index_has_every_page() -> None:
+    assert {page.name for page in DOCS.glob("*.md")} - set(links(DOCS / "README.md")) == {"README.md"}
 
 
 def test_every_alert_leads_to_its_own_section() -> None:

@@ -1,0 +1,28 @@
+"""docs/tables.md has the tables, columns, types and primary keys of the receiver's schema."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from sqlalchemy.dialects import mysql
+
+from receiver import metadata
+from tests.support.checkout import ROOT
+
+_, *PARTS = re.split(r"^## (\w+)$", (ROOT / "docs/tables.md").read_text(), flags=re.MULTILINE)
+SECTIONS = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
+
+
+def test_the_page_has_every_table() -> None:
+    assert SECTIONS.keys() == metadata.tables.keys()
+
+
+@pytest.mark.parametrize("name", metadata.tables)
+def test_a_section_has_the_columns_and_the_primary_key(name: str) -> None:
+    table, section = metadata.tables[name], SECTIONS[name]
+    columns = [(one.name, one.type.compile(mysql.dialect()) + (" NULL" if one.nullable else "")) for one in table.c]
+    key = ", ".join(f"`{one.name}`" for one in table.primary_key)
+
+    assert re.findall(r"^\| `(\w+)` \| `(.+?)` \| \S", section, re.MULTILINE) == columns
+    assert f"({key})" in " ".join(section.split())
