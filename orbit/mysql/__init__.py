@@ -1,5 +1,14 @@
 """Database connections and transactions, with a reliable answer to the question whether a COMMIT succeeded.
 
-All code of this project commits through `lane`. The receiver and the platform use this package. It imports no other
-package of this project.
+lane, transaction, times           one connection that runs one transaction at a time, and its time limits
+pool, abandoned                    lanes for many callers, and a limit on the sessions that wait for a COMMIT
+group_commit, group_line, rhythm   commands that arrive together share one transaction
+statement, rows, literals          statements that are compiled once and sent as text
+errors                             what an error means at each stage of a transaction
+dsn, dsn_forms                     the address of a database
+connection/                        opening a connection to a server that accepts writes, with fixed session settings
+checks/                            the server's settings and the tables' structure, checked before use
+
+The receiver and the platform commit only through `lane`, except in the platform's migrations. Of this project, the
+package imports only `orbit.network` and `orbit.files`.
 """
