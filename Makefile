@@ -18,6 +18,9 @@ installed := $(venv)/.installed
 # The commands of the environment come first, for the recipes and for what they start.
 export PATH := $(CURDIR)/$(venv)/bin:$(PATH)
 
+# Tests start hundreds of processes. Without bytecode, each would compile the project again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .PHONY: help
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9.-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -52,17 +55,12 @@ lint: $(installed) ## Check style, types and imports between packages
 	@mypy
 	@lint-imports
 
-# Tests start hundreds of processes. Where PYTHONDONTWRITEBYTECODE is set, each would compile the project again.
-.PHONY: bytecode
-bytecode: $(installed)
-	@python -m compileall -q orbit receiver toxiproxy tests/support
-
 .PHONY: test
-test: bytecode ## Run the tests on a real MySQL, four files at a time
+test: $(installed) ## Run the tests on a real MySQL, four files at a time
 	@pytest $(parallel) -m 'not long'
 
 .PHONY: test-long
-test-long: bytecode ## Run the tests that take too long for `make test`
+test-long: $(installed) ## Run the tests that take too long for `make test`
 	@pytest $(parallel) -m long
 
 # The files are not named test_*.py, so that `make test` needs no git history.
@@ -94,11 +92,11 @@ test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
-test-mysql-8.4: bytecode ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
+test-mysql-8.4: $(installed) ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
 	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox
 
 .PHONY: test-oceanbase
-test-oceanbase: bytecode ## Test the receiver on seekdb, OceanBase's single-node build (Linux)
+test-oceanbase: $(installed) ## Test the receiver on seekdb, OceanBase's single-node build (Linux)
 	@python -m tests.support.database.oceanbase
 
 .PHONY: openapi
@@ -142,7 +140,7 @@ SECONDS ?= 60
 ONLY ?=
 
 .PHONY: chaos
-chaos: bytecode ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill
 	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)"
 
 .PHONY: failover

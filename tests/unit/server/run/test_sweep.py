@@ -67,14 +67,9 @@ async def test_a_defect_ends_the_loop_and_is_not_swallowed() -> None:
 
 async def test_the_pause_depends_on_what_the_node_has_found(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
-    real_sleep, this_test = asyncio.sleep, asyncio.current_task()
 
     async def sleep(pause_s: float) -> None:
-        # The node of other tests runs in the same loop, and would never give it back.
-        if asyncio.current_task() is this_test:
-            pauses.append(pause_s)
-        else:
-            await real_sleep(pause_s)
+        pauses.append(pause_s)
 
     found = [News(), News(waiting=True), News(others=True), News(others=True, waiting=True), News()]
 
