@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -12,9 +12,11 @@ import pytest
 from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient
 from tests.support.platform.clients import cancelled, saved, states, subscribe
-from tests.support.platform.nodes import fresh_credentials, running_node
+from tests.support.platform.deliveries import end_leases
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import eventually
 from tests.support.sdk.consuming import Script, consuming, counted
+from tests.support.timeouts import time_out, timing_out
 from toxiproxy import CutAtFrame, End, FrameRelay, HoldFrame
 
 if TYPE_CHECKING:
@@ -24,20 +26,14 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
-# The real time of a control operation is 10 s; a lost answer teaches the same in half a second.
-IMPATIENT = Limits(control_s=0.5)
-
-
-def over(node: Node) -> FrameRelay:
-    address = urlsplit(node.base_url)
-    assert address.hostname is not None
-    assert address.port is not None
-    return FrameRelay(address.hostname, address.port)
+# The tests end this limit themselves, and know it by a length that no other has.
+LIMITS = Limits(control_s=13.0)
 
 
 @pytest.fixture
 async def relay(node: Node) -> AsyncIterator[FrameRelay]:
-    async with over(node) as running:
+    address = urlsplit(node.base_url)
+    async with FrameRelay(str(address.hostname), int(address.port or 0)) as running:
         yield running
 
 
@@ -46,22 +42,6 @@ async def direct(node: Node, credentials: dict[str, Any], tmp_path: Path) -> Asy
     """A client beside the relay."""
     async with OrbitClient(node.base_url, saved(tmp_path / "credentials.json", credentials)) as opened:
         yield opened
-
-
-@dataclass(frozen=True)
-class Short:
-    """A node of the test's own with leases of a second, a relay in front of it, and a client beside the relay."""
-
-    relay: FrameRelay
-    direct: OrbitClient
-
-
-@pytest.fixture
-async def short(platform_dsn: DSN, tmp_path: Path) -> AsyncIterator[Short]:
-    async with running_node(platform_dsn, limits=Limits(delivery_lease_s=1.0)) as node:
-        credentials = saved(tmp_path / "short.json", await fresh_credentials(platform_dsn))
-        async with over(node) as relay, OrbitClient(node.base_url, credentials) as direct:
-            yield Short(relay, direct)
 
 
 def acks(relay: FrameRelay) -> int:
@@ -75,12 +55,13 @@ async def test_an_ack_whose_answer_is_dropped_is_reported_again_with_the_same_pr
     subscription_id = await subscribe(direct)
     armed = relay.drop("ack", answers="event.ack")
     script = Script()
-    client = OrbitClient(relay.url, direct.credentials, limits=IMPATIENT)
+    client = OrbitClient(relay.url, direct.credentials, limits=LIMITS)
     async with consuming(client, subscription_id, script) as consumer:
         await cancelled(direct)
         await armed.wait(20)
         [(state, epoch, first_acked_at)] = await rows(node, DELIVERY, subscription_id=subscription_id)
         assert (state, epoch, consumer.counts.acknowledged) == ("ACKED", 1, 0)
+        await time_out(LIMITS.control_s)
         counts = await counted(consumer, lambda counts: counts.acknowledged == 1)
     assert armed.fired
     assert acks(relay) == 2
@@ -134,16 +115,18 @@ async def test_an_ack_cut_on_its_way_is_reported_on_the_next_connection(relay: F
     assert len(script.calls) == 1
 
 
-async def test_a_half_open_link_is_noticed_and_replaced(short: Short) -> None:
-    # The platform still believes in the dead connection and may lease to it once more.
-    subscription_id = await subscribe(short.direct, attempt_budget=100)
+async def test_a_half_open_link_is_noticed_and_replaced(relay: FrameRelay, direct: OrbitClient) -> None:
+    subscription_id = await subscribe(direct)
     # From the confirmation of the second capacity on, nothing passes and nothing is closed.
-    armed = short.relay.arm(CutAtFrame("ack", answers="consumer.capacity", nth=2, end=End.SILENCE))
+    armed = relay.arm(CutAtFrame("ack", answers="consumer.capacity", nth=2, end=End.SILENCE))
     script = Script()
-    client = OrbitClient(short.relay.url, short.direct.credentials, limits=Limits(control_s=0.5, heartbeat_s=0.2))
+    client = OrbitClient(relay.url, direct.credentials, limits=replace(LIMITS, heartbeat_s=0.2))
     async with consuming(client, subscription_id, script) as consumer:
         await armed.wait(20)
-        await cancelled(short.direct)
+        # The platform still believes in the dead connection, and leases the event to it.
+        await cancelled(direct)
+        await eventually(lambda: states(direct, subscription_id), lambda found: found == [("LEASED", 1)])
+        await time_out(LIMITS.control_s)
         counts = await counted(consumer, lambda counts: counts.acknowledged == 1)
     assert armed.fired
     assert counts.reconnects == 1
@@ -153,24 +136,28 @@ async def test_a_half_open_link_is_noticed_and_replaced(short: Short) -> None:
 async def test_a_welcome_that_is_dropped_costs_a_dial(relay: FrameRelay, direct: OrbitClient) -> None:
     subscription_id = await subscribe(direct)
     armed = relay.drop("consumer.welcome")
-    client = OrbitClient(relay.url, direct.credentials, limits=IMPATIENT)
-    async with consuming(client, subscription_id, Script()) as consumer:
+    client = OrbitClient(relay.url, direct.credentials, limits=LIMITS)
+    async with consuming(client, subscription_id, Script()) as consumer, timing_out(LIMITS.control_s, after=armed):
         await cancelled(direct)
         await counted(consumer, lambda counts: counts.acknowledged == 1)
     assert armed.fired
 
 
-async def test_a_delivery_that_is_dropped_comes_again_when_its_lease_ends(short: Short) -> None:
-    subscription_id = await subscribe(short.direct)
-    armed = short.relay.drop("event.deliver")
+async def test_a_delivery_that_is_dropped_comes_again_when_its_lease_ends(
+    relay: FrameRelay, direct: OrbitClient, platform_dsn: DSN
+) -> None:
+    subscription_id = await subscribe(direct)
+    armed = relay.drop("event.deliver")
     script = Script()
-    client = OrbitClient(short.relay.url, short.direct.credentials)
+    client = OrbitClient(relay.url, direct.credentials)
     async with consuming(client, subscription_id, script) as consumer:
-        await cancelled(short.direct)
+        await cancelled(direct)
+        await armed.wait(20)
+        await end_leases(platform_dsn, subscription_id)
         await counted(consumer, lambda counts: counts.acknowledged == 1)
     assert armed.fired
     assert [call.attempt for call in script.calls] == [2]
-    assert await states(short.direct, subscription_id) == [("ACKED", 2)]
+    assert await states(direct, subscription_id) == [("ACKED", 2)]
 
 
 async def test_a_verdict_that_is_held_until_the_consumer_stops_is_waited_for(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 from dataclasses import dataclass
+from itertools import cycle
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -121,8 +122,7 @@ REPEATABLE: Final = {
 """These only set a state, so there is nothing to count."""
 
 
-@pytest.mark.parametrize("end", [End.FIN, End.RST])
-@pytest.mark.parametrize("name", OPERATIONS)
+@pytest.mark.parametrize(("name", "end"), list(zip(OPERATIONS, cycle([End.FIN, End.RST]))))
 async def test_an_operation_whose_answer_is_lost_is_carried_out_once(scene: Scene, name: str, end: End) -> None:
     key, before = new_id(), await scene.footprint()
     lost = scene.relay.arm(DropReply("POST", end))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ import pytest
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.lane import Lane, Outcome, Tally
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES
+from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from tests.support.database.lanes import (
     BUMP,
     COUNT,
@@ -19,24 +20,37 @@ from tests.support.database.lanes import (
     PATIENCE_S,
     Gate,
     LaneBench,
-    be_patient,
     inserting,
     proxied_lane,
     settled,
     until,
 )
+from tests.support.timeouts import time_out, timing_out
 from toxiproxy import CutAfterStatement, DarkLink, End, MySQLProxy
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from orbit.mysql.transaction import Transaction
 
-BUDGET_S = 10.0
-SHORT_STATEMENT = replace(DEFAULT_TIMES, statement_s=1.0)
+# No two limits have the same length, because a test names the one that it ends by its length.
+BUDGET_S = 100.0
+TIMES = LaneTimes(connect_s=6.0, statement_s=7.0, commit_s=8.0, cleanup_s=9.0)
+
+
+def _telling(stuck: asyncio.Event, after: int) -> Callable[[Transaction], Awaitable[None]]:
+    """Return work that inserts so many rows, sets the event, and inserts one more."""
+
+    async def work(transaction: Transaction) -> None:
+        await inserting(*"ab"[:after])(transaction)
+        stuck.set()
+        await transaction.execute(INSERT, {"id": "c"})
+
+    return work
 
 
 async def _works_again(lane: Lane, proxy: MySQLProxy) -> None:
     proxy.heal()
-    be_patient(lane)
     await lane.run(inserting("next"), budget_s=BUDGET_S)
     assert lane.last_outcome is Outcome.COMMITTED
 
@@ -46,20 +60,23 @@ class _Verdict(Exception):
 
 
 async def test_while_connecting(bench: LaneBench) -> None:
-    async with proxied_lane(bench, replace(DEFAULT_TIMES, connect_s=0.3)) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink())
-        with pytest.raises(NotCommitted, match="no answer in time") as caught:
-            await lane.run(inserting("a"), budget_s=BUDGET_S)
+        async with timing_out(TIMES.connect_s, after=armed):
+            with pytest.raises(NotCommitted, match="no answer in time") as caught:
+                await lane.run(inserting("a"), budget_s=BUDGET_S)
         assert armed.fired
         assert (caught.value.kind, caught.value.stage) == (Kind.RECONNECT, Stage.OPENING)
         await _works_again(lane, proxy)
 
 
 async def test_in_a_statement(bench: LaneBench) -> None:
-    async with proxied_lane(bench, SHORT_STATEMENT) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
-        with pytest.raises(NotCommitted, match="no answer in time") as caught:
-            await lane.run(inserting("a", "b"), budget_s=BUDGET_S)
+        stuck = asyncio.Event()
+        async with timing_out(TIMES.statement_s, after=stuck):
+            with pytest.raises(NotCommitted, match="no answer in time") as caught:
+                await lane.run(_telling(stuck, 1), budget_s=BUDGET_S)
         assert armed.fired
         assert (caught.value.kind, caught.value.stage) == (Kind.RECONNECT, Stage.WORKING)
         assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
@@ -67,60 +84,68 @@ async def test_in_a_statement(bench: LaneBench) -> None:
 
 
 async def test_in_commit(bench: LaneBench) -> None:
-    async with proxied_lane(bench, replace(DEFAULT_TIMES, commit_s=0.3)) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
-        with pytest.raises(CommitUnconfirmed) as caught:
-            await lane.run(inserting("a"), budget_s=BUDGET_S)
+        async with timing_out(TIMES.commit_s, after=armed):
+            with pytest.raises(CommitUnconfirmed) as caught:
+                await lane.run(inserting("a"), budget_s=BUDGET_S)
         assert armed.fired
         assert caught.value.errno is None
         await _works_again(lane, proxy)
 
 
 async def test_in_the_rollback_of_a_verdict(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(INSERT, {"id": "a"})
             raise _Verdict
 
-        with pytest.raises(_Verdict):
-            await lane.run(work, budget_s=BUDGET_S)
+        async with timing_out(TIMES.cleanup_s, after=armed):
+            with pytest.raises(_Verdict):
+                await lane.run(work, budget_s=BUDGET_S)
         assert armed.fired
         assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
         await _works_again(lane, proxy)
 
 
 async def test_in_the_rollback_that_ends_a_read(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
-        assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
+        async with timing_out(TIMES.cleanup_s, after=armed):
+            assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
         assert armed.fired
         assert lane.tally == Tally(opened=1, dropped=1)
         await _works_again(lane, proxy)
 
 
 async def test_in_the_rollback_of_a_spent_budget(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(INSERT, {"id": "a"})
+            stuck.set()
             await asyncio.Event().wait()
 
+        stuck = asyncio.Event()
         await lane.open()
-        with pytest.raises(NotCommitted, match="the budget was spent"):
-            await lane.run(work, budget_s=1.0)
+        async with timing_out(BUDGET_S, after=stuck), timing_out(TIMES.cleanup_s, after=armed):
+            with pytest.raises(NotCommitted, match="the budget was spent"):
+                await lane.run(work, budget_s=BUDGET_S)
         assert armed.fired
         assert lane.tally.dropped == 1
         await _works_again(lane, proxy)
 
 
+# A rollback that nobody ends takes longer than the test.
+ENDLESS = replace(TIMES, cleanup_s=3600.0)
+
+
 @pytest.mark.parametrize("cancellations", [1, 2])
 async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations: int) -> None:
-    # The second cancellation ends what would otherwise take longer than the test.
-    times = DEFAULT_TIMES if cancellations == 1 else replace(DEFAULT_TIMES, cleanup_s=3600.0)
-    async with proxied_lane(bench, times) as (proxy, lane):
+    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
         armed, gate = proxy.arm(DarkLink(after_statement=1)), Gate()
 
         async def work(transaction: Transaction) -> None:
@@ -136,6 +161,8 @@ async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations
         if cancellations == 2:
             await until(lambda: kept[0]._ended)
             task.cancel()
+        else:
+            await time_out(ENDLESS.cleanup_s)
         with pytest.raises(asyncio.CancelledError):
             await settled(task)
         assert lane.last_outcome is Outcome.NOT_COMMITTED
@@ -145,7 +172,7 @@ async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations
 
 @pytest.mark.parametrize("call", ["run", "read"])
 async def test_a_cancellation_during_a_rollback_is_not_swallowed(bench: LaneBench, call: str) -> None:
-    async with proxied_lane(bench, replace(DEFAULT_TIMES, cleanup_s=3600.0)) as (proxy, lane):
+    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
@@ -168,30 +195,31 @@ async def test_a_cancellation_during_a_rollback_is_not_swallowed(bench: LaneBenc
 
 
 async def test_while_closing(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
-        proxy.arm(DarkLink(after_statement=1))
-        with pytest.raises(_Verdict):
-            await lane.read(_see_then_decide, budget_s=BUDGET_S)
+    async with proxied_lane(bench, replace(DEFAULT_TIMES, cleanup_s=0.1)) as (proxy, lane):
+        await lane.open()
+        # The next connection makes all of them silent.
+        armed = proxy.arm(DarkLink())
+        _, other = await asyncio.open_connection("127.0.0.1", proxy.port)
+        await armed.wait(PATIENCE_S)
+        other.close()
         await lane.close()
         proxy.heal()
 
 
-async def _see_then_decide(transaction: Transaction) -> None:
-    await transaction.fetch(COUNT)
-    raise _Verdict
-
-
 async def test_with_more_to_send_than_the_link_takes(bench: LaneBench) -> None:
     """Nothing flushes the rest: what the lane dropped cannot arrive later."""
-    async with proxied_lane(bench, SHORT_STATEMENT) as (proxy, lane):
-        proxy.arm(DarkLink(after_statement=1))
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
+        armed, stuck = proxy.arm(DarkLink(after_statement=1)), asyncio.Event()
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(INSERT, {"id": "a"})
+            stuck.set()
             await transaction.fetch(Statement("SELECT LENGTH(%s)", ("text",)), {"text": "x" * 24_000_000})
 
-        with pytest.raises(NotCommitted, match="no answer in time"):
-            await lane.run(work, budget_s=BUDGET_S)
+        async with timing_out(TIMES.statement_s, after=stuck):
+            with pytest.raises(NotCommitted, match="no answer in time"):
+                await lane.run(work, budget_s=BUDGET_S)
+        assert armed.fired
         await _works_again(lane, proxy)
 
 
@@ -199,16 +227,21 @@ async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -
     """The server cannot see that the client is gone; the session's own short wait_timeout ends it."""
     await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
-        times = replace(SHORT_STATEMENT, wait_timeout_s=1, idle_s=0.5)
+        times = replace(TIMES, wait_timeout_s=25)
         vanishing = bench.lane(times, dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
-        armed = proxy.arm(DarkLink(after_statement=1))
+        armed, stuck = proxy.arm(DarkLink(after_statement=3)), asyncio.Event()
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(BUMP, {"id": "hot"})
+            assert await transaction.fetch_one(Statement("SELECT @@wait_timeout")) == (times.wait_timeout_s,)
+            # The limit only becomes short with the last statement that arrives.
+            await transaction.execute(Statement("SET SESSION wait_timeout = 1"))
+            stuck.set()
             await transaction.execute(INSERT, {"id": "a"})
 
-        with pytest.raises(NotCommitted):
-            await vanishing.run(work, budget_s=BUDGET_S)
+        async with timing_out(TIMES.statement_s, after=stuck):
+            with pytest.raises(NotCommitted):
+                await vanishing.run(work, budget_s=BUDGET_S)
         assert armed.fired
         waiting = bench.lane(replace(DEFAULT_TIMES, row_lock_s=10, statement_s=12.0))
         await waiting.run(lambda tx: tx.execute(BUMP, {"id": "hot"}), budget_s=PATIENCE_S)
@@ -219,11 +252,12 @@ async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -
 @pytest.mark.parametrize("end", [End.FIN, End.RST, End.SILENCE])
 @pytest.mark.parametrize("after", [1, 2])
 async def test_a_cut_between_statements_is_not_committed(bench: LaneBench, after: int, end: End) -> None:
-    times = SHORT_STATEMENT if end is End.SILENCE else DEFAULT_TIMES
-    async with proxied_lane(bench, times) as (proxy, lane):
+    stuck = asyncio.Event()
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
         armed = proxy.arm(CutAfterStatement(after, end))
-        with pytest.raises(NotCommitted) as caught:
-            await lane.run(inserting("a", "b", "c"), budget_s=BUDGET_S)
+        async with timing_out(TIMES.statement_s, after=stuck) if end is End.SILENCE else nullcontext():
+            with pytest.raises(NotCommitted) as caught:
+                await lane.run(_telling(stuck, after), budget_s=BUDGET_S)
         entry = await armed.wait(0)
         assert caught.value.errno == (None if end is End.SILENCE else 2013)
         assert caught.value.kind is Kind.RECONNECT

@@ -8,7 +8,6 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit.protocol.http.tasks import EventType
-from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient
 from tests.support.platform.clients import cancelled, saved, states, subscribe
 from tests.support.platform.rows import rows
@@ -23,8 +22,6 @@ if TYPE_CHECKING:
 
     from tests.support.platform.nodes import Node
 
-# A task of a second then needs several renewals.
-BRISK: Final = Limits(control_s=2.0, heartbeat_s=0.2)
 EVENTS: Final = "SELECT event_type FROM events WHERE task_id = :task_id ORDER BY task_version"
 
 
@@ -37,7 +34,7 @@ async def relay(node: Node) -> AsyncIterator[FrameRelay]:
 
 @pytest.fixture
 async def behind(relay: FrameRelay, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[OrbitClient]:
-    async with OrbitClient(relay.url, saved(tmp_path / "credentials.json", credentials), limits=BRISK) as client:
+    async with OrbitClient(relay.url, saved(tmp_path / "credentials.json", credentials)) as client:
         yield client
 
 

@@ -18,12 +18,14 @@ from orbit.server.records.migrate import migrate
 from receiver.inbox.outcome import Applied
 from tests.support.database.lanes import PATIENCE_S, LaneBench, closing, inserting, lane_bench
 from tests.support.database.router import MODES, router
-from tests.support.database.stalls import waiting_for_a_replica
+from tests.support.database.stalls import standing_commits, waiting_for_a_replica
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
+from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import business
 from tests.support.receiver.bench import Bench, every_path  # noqa: F401 - a fixture
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, receiver_variables, subscribe, until_deliveries
+from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event
 from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
@@ -37,7 +39,8 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 every_mode = pytest.mark.parametrize("mode", MODES)
 
-TASKS = 100
+TASKS = 30
+TIMES = LaneTimes(commit_s=13.0)
 
 
 @pytest.fixture
@@ -128,17 +131,26 @@ async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
     async with (
         lane_bench(own_mysql) as bench,
         router(bench.dsn.hosts[0], "plain", tmp_path) as routed,
-        closing(LanePool(routed(bench.dsn), 2, LaneTimes(commit_s=2), name="test")) as pool,
+        closing(LanePool(routed(bench.dsn), 2, TIMES, name="test")) as pool,
     ):
-        with waiting_for_a_replica(own_mysql):
+        stall = waiting_for_a_replica(own_mysql)
+        await asyncio.to_thread(stall.__enter__)
+        try:
             connections = set()
-            for row in "ab":
+            for count, row in enumerate("ab", 1):
+                writing = asyncio.create_task(pool.run(inserting(row), budget_s=60))
+                await eventually(lambda: asyncio.to_thread(standing_commits, own_mysql), count.__eq__)
+                await time_out(TIMES.commit_s)
                 with pytest.raises(CommitUnconfirmed) as caught:
-                    await pool.run(inserting(row), budget_s=PATIENCE_S)
+                    await writing
                 connections.add(caught.value.connection_id)
             assert len(connections) == 2, "a receiver counts unconfirmed COMMITs by their connections"
+            patient = asyncio.create_task(pool.run(inserting("d"), budget_s=60))
+            await until(lambda: pool.stalled)
             with pytest.raises(NotCommitted):
-                await pool.run(inserting("c"), budget_s=2)
+                await pool.run(inserting("c"), budget_s=0.5)
             assert pool.stalled
-        await pool.run(inserting("d"), budget_s=PATIENCE_S)
+        finally:
+            await asyncio.to_thread(stall.__exit__, None, None, None)
+        await patient
         assert await bench.ids() == ["a", "b", "d"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -15,6 +16,7 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient, WorkerDisconnected
 from tests.support.platform.clients import saved
 from tests.support.platform.rows import rows
+from tests.support.timeouts import timing_out
 from toxiproxy import CutAtFrame, DropFrame, End, FrameRelay
 
 if TYPE_CHECKING:
@@ -24,7 +26,8 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
     from toxiproxy.common.faults import Fault
 
-IMPATIENT = Limits(control_s=0.5)
+# The tests end this limit themselves, and know it by a length that no other has.
+LIMITS = Limits(control_s=13.0)
 LINE = re.compile(r'task=[0-9a-f]{32} final_state=SUCCEEDED attempts=1 result=\{"text":"HELLO ORBIT"\}\n')
 RECEIPTS = "SELECT COUNT(*), COUNT(DISTINCT message_id) FROM worker_receipts JOIN attempts USING (attempt_id) WHERE"
 RECEIPTS += " attempts.queue_id = :queue_id"
@@ -42,7 +45,7 @@ async def relay(node: Node) -> AsyncIterator[FrameRelay]:
 @pytest.fixture
 async def client(relay: FrameRelay, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[OrbitClient]:
     content = saved(tmp_path / "credentials.json", credentials)
-    async with OrbitClient(relay.url, content, limits=IMPATIENT) as opened:
+    async with OrbitClient(relay.url, content, limits=LIMITS) as opened:
         yield opened
 
 
@@ -108,7 +111,8 @@ async def test_one_break_costs_a_dial_and_no_second_call(
     position: str,
 ) -> None:
     armed = relay.arm(BREAKS[position](name))
-    assert await worker_protocol.run(client) == 0
+    async with timing_out(LIMITS.control_s, after=armed) if isinstance(armed.fault, DropFrame) else nullcontext():
+        assert await worker_protocol.run(client) == 0
     assert armed.fired
     assert sent(relay, name) == 2
     # It asks what holds before it says anything again.
@@ -129,7 +133,8 @@ async def test_two_breaks_of_each_are_survived(
         DropFrame("ack", answers="task.finish"),
     ]
     armed = [relay.arm(fault) for fault in faults]
-    assert await worker_protocol.run(client) == 0
+    async with timing_out(LIMITS.control_s, after=armed[0]), timing_out(LIMITS.control_s, after=armed[-1]):
+        assert await worker_protocol.run(client) == 0
     assert all(one.fired for one in armed)
     assert len(calls) == 1
     assert (sent(relay, "task.start"), sent(relay, "task.finish"), sent(relay, "worker.hello")) == (3, 3, 5)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -33,7 +34,9 @@ from orbit.sdk import (
 )
 from tests.support.platform.clients import saved, task
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import eventually
 from tests.support.sdk.working import failure, working
+from tests.support.timeouts import timing_out
 from tests.support.wire.worker_client import TEXT
 from toxiproxy import CutAtFrame, DropFrame, End, FrameRelay
 
@@ -44,8 +47,8 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
     from toxiproxy.common.faults import Fault
 
-# The real time of a control operation is 10 s; a lost answer teaches the same in half a second.
-IMPATIENT = Limits(control_s=0.5)
+# The tests end this limit themselves, and know it by a length that no other has.
+LIMITS = Limits(control_s=13.0)
 WAIT_S = 20.0
 RESULT = '{"text":"A"}'
 
@@ -73,10 +76,7 @@ class Bench:
 
     async def recorded(self, attempt: Attempt, message_id: str) -> dict[str, Any]:
         """Wait until the platform has recorded a message."""
-        async with asyncio.timeout(WAIT_S):
-            while (receipt := await self.receipt(attempt, message_id)) is None:
-                await asyncio.sleep(0.01)
-            return receipt
+        return await eventually(lambda: self.receipt(attempt, message_id))
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ async def bench(node: Node, credentials: dict[str, Any], tmp_path: Path) -> Asyn
     content = saved(tmp_path / "credentials.json", credentials)
     async with (
         FrameRelay(address.hostname, address.port) as relay,
-        OrbitClient(relay.url, content, limits=IMPATIENT) as client,
+        OrbitClient(relay.url, content, limits=LIMITS) as client,
         OrbitClient(node.base_url, content) as direct,
     ):
         yield Bench(node, relay, client, direct, new_worker_registration(content.queue_id, 4, [TEXT]))
@@ -151,8 +151,10 @@ async def test_an_operation_whose_exchange_breaks_is_settled_under_its_message_i
             first = await run(connection)
             await asyncio.wait_for(connection.done(), WAIT_S)
         else:
-            with pytest.raises(WorkerDisconnected):
-                await run(connection)
+            silent = isinstance(armed.fault, DropFrame)
+            async with timing_out(LIMITS.control_s, after=armed) if silent else nullcontext():
+                with pytest.raises(WorkerDisconnected):
+                    await run(connection)
         assert isinstance(connection.error, WorkerDisconnected)
     assert armed.fired
     look = bench.recorded if position.arrives else bench.receipt
@@ -183,7 +185,8 @@ async def test_the_same_message_id_with_other_content_is_a_conflict(bench: Bench
         await connection.start("1" * 32, attempt)
         armed = bench.relay.drop("ack", answers="task.finish")
         report = Finish(attempt=attempt, outcome=Outcome.SUCCEEDED, result=RESULT)
-        await failure(connection.finish("2" * 32, report), WorkerTimeout)
+        async with timing_out(LIMITS.control_s, after=armed):
+            await failure(connection.finish("2" * 32, report), WorkerTimeout)
     assert armed.fired
     await bench.recorded(attempt, "2" * 32)
     async with working(bench.client, bench.registration, capacity=None) as connection:

@@ -5,38 +5,37 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import AttemptState, Disposition, Outcome
-from orbit.sandbox import PLATFORM_PRIVILEGES
-from orbit.sandbox.mysql.server import admin_cursor
-from orbit.server.records.migrate import migrate
+from tests.support.database.admin import sql
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
+from tests.support.processes.waiting import eventually
 from tests.support.wire.worker_client import WorkerClient, registration, report
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from orbit.mysql.dsn import DSN
     from orbit.protocol.worker.attempt import Attempt
     from orbit.sandbox import MySQLServer
 
-DEADLINE_S = 30.0
 SLOW = {"max_attempts": 3, "initial_delay_ms": 60_000, "max_delay_ms": 60_000}
 
 
-def change(admin: DSN, statement: str, *parameters: Any) -> None:
-    """Change the database as its administrator."""
-    with admin_cursor(admin) as cursor:
-        cursor.execute(statement, parameters)
+@pytest.fixture
+def dsn(own_mysql: MySQLServer) -> Iterator[DSN]:
+    with fresh_platform(own_mysql) as made:
+        yield made
 
 
 async def until(api: Api, task_id: str, state: str) -> dict[str, Any]:
-    """Wait until the task is in this state; the task."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            task: dict[str, Any] = (await api.http.get(f"/v1/tasks/{task_id}")).json()
-            if task["state"] == state:
-                return task
-            await asyncio.sleep(0.05)
+    """Wait until the task is in this state, and return it."""
+    answer = await eventually(lambda: api.http.get(f"/v1/tasks/{task_id}"), lambda one: one.json()["state"] == state)
+    return answer.json()
 
 
 async def taken(worker: WorkerClient, api: Api, **asked: Any) -> tuple[str, Attempt]:
@@ -47,11 +46,7 @@ async def taken(worker: WorkerClient, api: Api, **asked: Any) -> tuple[str, Atte
     return task_id, assignment.attempt
 
 
-async def test_attempts_outlive_the_platform_that_gave_them(own_mysql: MySQLServer) -> None:
-    database = own_mysql.create_database("restart")
-    dsn = own_mysql.create_account(database, PLATFORM_PRIVILEGES)
-    admin = own_mysql.admin.with_database(dsn.database)
-    await asyncio.to_thread(migrate, dsn)
+async def test_attempts_outlive_the_platform_that_gave_them(own_mysql: MySQLServer, dsn: DSN) -> None:
     credentials = await fresh_credentials(dsn)
     control = own_mysql.control
     assert control is not None
@@ -88,11 +83,11 @@ async def test_attempts_outlive_the_platform_that_gave_them(own_mysql: MySQLServ
             done = await worker.finish(report(kept_attempt, result="1"))
             assert (done.disposition, done.receipt.task_state) == (Disposition.APPLIED, TaskState.SUCCEEDED)
             # The worker has forgotten the others: their leases run out.
-            change(admin, "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) WHERE state != 'ENDED'")
+            await sql(dsn, "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) WHERE state != 'ENDED'")
             assert (await until(api, review, "NEEDS_REVIEW"))["effect_uncertain"] is True
             assert (await until(api, again, "WAITING"))["effect_uncertain"] is True
             assert (await until(api, unstarted, "FAILED"))["error_code"] == "UNSTARTED_LEASE_EXPIRED"
-            change(admin, "UPDATE tasks SET available_at = UTC_TIMESTAMP(6) WHERE state = 'WAITING'")
+            await sql(dsn, "UPDATE tasks SET available_at = UTC_TIMESTAMP(6) WHERE state = 'WAITING'")
             await worker.capacity(8)
             seconds = {one.task.task_id: one for one in [await worker.assignment(), await worker.assignment()]}
             assert set(seconds) == {again, waiting}

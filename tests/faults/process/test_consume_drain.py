@@ -5,8 +5,6 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from receiver.consume import TRANSACTIONS
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import Bench
@@ -31,7 +29,6 @@ HANDLERS = TRANSACTIONS
 WAITING = 16
 
 
-@pytest.mark.timeout(240)
 async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
@@ -51,14 +48,15 @@ async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
             platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows] == ["LEASED"] * len(rows)
         )
         process.send(signal.SIGTERM)
-        await process.logged(message("draining"))
+        [draining] = await process.logged(message("draining"))
+        assert draining["at_most_s"] < 10
         await until_deliveries(
             platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows].count("PENDING") == WAITING
         )
         # Two transactions end within the drain, two never do.
         for event_id in at_gate[:2]:
             (gates / event_id).touch()
-        assert await process.ended(10) == (0, "")
+        assert await process.ended() == (0, "")
     assert len(await process.logged(message("at the gate"))) == HANDLERS
     committed = set(await receiver.applied_flags())
     assert committed == set(at_gate[:2])
@@ -89,7 +87,7 @@ async def test_a_second_signal_ends_the_receiver_at_once_with_1(
         process.send(signal.SIGTERM)
         await process.logged(message("draining"))
         process.send(signal.SIGINT)
-        code, out = await process.ended(6)
+        code, out = await process.ended()
     assert (code, out) == (1, "")
     assert await receiver.inbox() == []
     assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED"]

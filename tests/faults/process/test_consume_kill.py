@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
+from tests.support.processes.waiting import until
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.process import (
     WAIT_S,
@@ -107,16 +108,18 @@ async def test_a_receiver_killed_inside_its_transaction_leaves_the_event_to_the_
                 release.set()
                 await armed.wait_finished(WAIT_S)
             else:
-                with admin_cursor(receiver.dsns.admin) as cursor:
+                async with admin.session(receiver.dsns.admin) as other:
                     # The event is in the inbox, and its view waits for this row. Nothing is committed.
-                    cursor.execute("START TRANSACTION")
+                    await other.sql("START TRANSACTION")
                     row = (NAME, api.queue_id, task_id)
                     values = "VALUES (%s, %s, %s, 1, '', '', NULL, 1, NOW(), NOW())"
-                    cursor.execute(f"INSERT INTO receiver_task_views {values}", row)
+                    await other.sql(f"INSERT INTO receiver_task_views {values}", *row)
                     await api.cancel(task_id)
                     await receiver.until_waiting(1)
                     await end(killed)
-                    cursor.execute("ROLLBACK")
+                    await other.sql("ROLLBACK")
+        # A session that the node has not ended yet could take the events again.
+        await until(lambda: not node.platform.tally.sessions.total())
         await end_leases(platform_dsn, subscription_id)
         async with ReceiverProcess("consume", variables=variables) as successor:
             await successor.logged(outcome(then))

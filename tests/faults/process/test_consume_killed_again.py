@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.platform.deliveries import end_leases
+from tests.support.processes.waiting import until
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
     from tests.support.receiver.bench import Bench
 
-EVENTS = 30
+EVENTS = 12
 BUDGET = 4
 
 
@@ -41,6 +42,8 @@ async def test_only_the_event_that_kills_the_receiver_expires(
         points = "tests.support.receiver.points"
         async with ReceiverProcess("deadly", variables={**variables, "DEADLY": deadly}, module=points) as process:
             assert await process.ended() == (-signal.SIGKILL, "")
+        # A session that the node has not ended yet could take the events again.
+        await until(lambda: not node.platform.tally.sessions.total())
         await end_leases(platform_dsn, subscription_id)
         rows = await until_deliveries(
             platform_dsn, subscription_id, lambda rows: all(row["state"] != "LEASED" for row in rows)

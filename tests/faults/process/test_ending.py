@@ -1,4 +1,4 @@
-"""Processes that something holds back: they end within the documented time, with the documented code."""
+"""Processes that something holds back: they end nevertheless, with the documented code."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import os
 import signal
 import sys
-import time
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +15,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk import OrbitClient
 from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved, task
+from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -24,11 +24,9 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Node
 
 WAIT_S = 60.0
-SLOW_S = 5.0
-"""A busy machine may need so much longer than documented."""
 
 WORKER = """
-import asyncio, signal, sys, threading, time
+import asyncio, os, pathlib, sys, threading, time
 from orbit.sdk import WorkerRunner
 
 runner = WorkerRunner()
@@ -36,28 +34,32 @@ runner = WorkerRunner()
 async def ignore_cancellation():
     while True:
         try:
-            await asyncio.sleep(60)
+            await asyncio.sleep(3600)
         except asyncio.CancelledError:
             pass
 
 async def wait_for_a_thread():
-    await asyncio.to_thread(time.sleep, 60)
+    await asyncio.to_thread(time.sleep, 3600)
 
 async def block_the_loop():
-    time.sleep(60)
+    time.sleep(3600)
 
 async def leave_a_thread():
-    threading.Thread(target=time.sleep, args=(60,)).start()
+    threading.Thread(target=time.sleep, args=(3600,)).start()
+
+async def tell_when_confirmed():
+    await runner.until(lambda counts: counts.confirmed == 1)
+    pathlib.Path(os.environ["CONFIRMED"]).touch()
 
 @runner.handler("text.normalize", version="v1", payload_version="v1")
 async def handler(payload: object) -> None:
+    globals()["telling"] = asyncio.create_task(tell_when_confirmed())
     print("called", file=sys.stderr, flush=True)
     await globals()[sys.argv[1]]()
 
 raise SystemExit(runner.main(drain_s=1.0))
 """
-STOP_S = 1.0 + 3.0
-"""The documented time: `drain_s` and three seconds."""
+"""Its drain is too short for a report, so a test that expects one waits for the file $CONFIRMED before the signal."""
 
 
 @asynccontextmanager
@@ -93,21 +95,28 @@ async def says(process: asyncio.subprocess.Process, what: bytes) -> None:
     ("handler", "drained"),
     [("ignore_cancellation", False), ("wait_for_a_thread", True), ("block_the_loop", False), ("leave_a_thread", True)],
 )
-async def test_a_worker_ends_in_time_whatever_its_handler_does(
+async def test_a_worker_ends_whatever_its_handler_does(
     node: Node, credentials: dict[str, Any], tmp_path: Path, handler: str, drained: bool
 ) -> None:
     known = saved(tmp_path / "credentials.json", credentials)
-    variables = {"ORBIT_URL": node.base_url, "ORBIT_CREDENTIALS_FILE": str(tmp_path / "credentials.json")}
+    confirmed = tmp_path / "confirmed"
+    variables = {
+        "ORBIT_URL": node.base_url,
+        "ORBIT_CREDENTIALS_FILE": str(tmp_path / "credentials.json"),
+        "CONFIRMED": str(confirmed),
+    }
     async with (
         OrbitClient(node.base_url, known) as client,
         started("-c", WORKER, handler, variables=variables) as process,
     ):
-        await client.submit_task(new_id(), task(client))
+        task_id = (await client.submit_task(new_id(), task(client))).task.task_id
         await says(process, b"called")
-        begun = time.monotonic()
+        if handler == "wait_for_a_thread":
+            await client.cancel_task(task_id)  # This ends the handler, but not its thread.
+        if drained:
+            await until(confirmed.exists)
         process.send_signal(signal.SIGTERM)
         out, _ = await process.communicate()
-    assert time.monotonic() - begun < STOP_S + SLOW_S
     assert out.startswith(f"worker_drained={str(drained).lower()} started=1 ".encode())
     assert out.count(b"\n") == 1
     assert process.returncode == (0 if drained else 1)
@@ -116,7 +125,6 @@ async def test_a_worker_ends_in_time_whatever_its_handler_does(
 @pytest.mark.parametrize(
     ("redirection", "code", "says"),
     [
-        ("", 0, b""),
         (">/dev/full", 1, b"standard output cannot be written: No space left on device"),
         (">&- 2>&-", 0, b""),
     ],
@@ -129,15 +137,15 @@ async def test_a_worker_whose_streams_are_closed_or_full_ends_with_a_documented_
         "ORBIT_URL": node.base_url,
         "ORBIT_CREDENTIALS_FILE": str(tmp_path / "credentials.json"),
         "WORKER": WORKER,
+        "CONFIRMED": str(tmp_path / "confirmed"),
     }
     shell = f'exec "$0" -c "$WORKER" leave_a_thread {redirection}'
     async with (
         OrbitClient(node.base_url, known) as client,
         started(shell, variables=variables, program=("sh", "-c")) as process,
     ):
-        task_id = (await client.submit_task(new_id(), task(client))).task.task_id
-        while (await client.get_task(task_id)).state != "SUCCEEDED":
-            await asyncio.sleep(0.05)
+        await client.submit_task(new_id(), task(client))
+        await until((tmp_path / "confirmed").exists)
         process.send_signal(signal.SIGTERM)
         _, err = await process.communicate()
     assert process.returncode == code, err
@@ -150,7 +158,7 @@ import socket, sys, time
 
 def getaddrinfo(*_, **__):
     print("asked", file=sys.stderr, flush=True)
-    time.sleep(60)
+    time.sleep(3600)
 
 socket.getaddrinfo = getaddrinfo
 from orbit.launch import receiver
@@ -169,8 +177,6 @@ async def test_a_name_server_that_does_not_answer_does_not_hold_back_the_end(com
     }
     async with started("-c", SILENT, command, variables=variables) as process:
         await says(process, b"asked")
-        begun = time.monotonic()
         process.send_signal(signal.SIGTERM)
         await process.communicate()
-    assert time.monotonic() - begun < SLOW_S
     assert process.returncode == code

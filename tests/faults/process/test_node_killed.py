@@ -1,4 +1,4 @@
-"""A platform node dies without a word; another node over the same database goes on. Real processes, SIGKILL."""
+"""A platform node dies without a word; another node over the same database goes on. A real process, SIGKILL."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from tests.support.platform.deliveries import end_leases
-from tests.support.platform.nodes import Api, NodeProcess
+from tests.support.platform.nodes import Api, NodeProcess, running_node
 from tests.support.wire.events_client import DEADLINE_S, Closed, EventsClient, event_of
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ async def listed(api: Api, subscription_id: str) -> list[dict[str, Any]]:
 async def test_a_node_killed_mid_stream_loses_nothing(platform_dsn: DSN, credentials: dict[str, Any]) -> None:
     async with (
         NodeProcess(platform_dsn) as dying,
-        NodeProcess(platform_dsn) as surviving,
+        running_node(platform_dsn) as surviving,
         Api(surviving.base_url, credentials) as api,
     ):
         subscription = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
@@ -89,7 +89,9 @@ async def test_a_node_killed_mid_stream_loses_nothing(platform_dsn: DSN, credent
         assert max(one["attempts"] for one in shown) <= 2
 
 
-async def test_a_node_started_again_serves_what_it_left_behind(platform_dsn: DSN, credentials: dict[str, Any]) -> None:
+async def test_a_node_started_again_serves_what_it_left_behind_and_stops_with_1012_and_0(
+    platform_dsn: DSN, credentials: dict[str, Any]
+) -> None:
     async with NodeProcess(platform_dsn) as node:
         async with Api(node.base_url, credentials) as api:
             subscription = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
@@ -108,15 +110,6 @@ async def test_a_node_started_again_serves_what_it_left_behind(platform_dsn: DSN
             (receipt,) = await client.ack(held.proof)
             assert str(receipt.disposition) == "ACKED"
             assert [(one["state"], one["attempts"]) for one in await listed(api, subscription)] == [("ACKED", 1)]
-
-
-async def test_a_node_told_to_stop_closes_its_sockets_with_1012_and_exits_with_0(
-    platform_dsn: DSN, credentials: dict[str, Any]
-) -> None:
-    async with NodeProcess(platform_dsn) as node, Api(node.base_url, credentials) as api:
-        subscription = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
-        async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
             await client.capacity(1)
-
             assert await node.stop() == 0
             assert await client.closed() == 1012

@@ -12,8 +12,6 @@ import pytest
 
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import format_time
-from orbit.sandbox import PLATFORM_PRIVILEGES
-from orbit.server.records.migrate import migrate
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
@@ -23,7 +21,7 @@ from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from orbit.sandbox import MySQLServer
+    from orbit.mysql.dsn import DSN
     from receiver.handler import Transaction
     from tests.support.receiver.bench import Bench
 
@@ -38,9 +36,8 @@ async def on_result(transaction: Transaction, event: Event) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, mysql: MySQLServer, receiver: Bench) -> None:
-    dsn = mysql.create_account(mysql.create_database("platform"), PLATFORM_PRIVILEGES)
-    await asyncio.to_thread(migrate, dsn)
+async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, platform_dsn: DSN, receiver: Bench) -> None:
+    dsn = platform_dsn
     credentials = await fresh_credentials(dsn)
     async with AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(MySQLProxy(*dsn.hosts[0]))

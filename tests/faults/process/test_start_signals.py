@@ -28,18 +28,24 @@ AS_PROCESS_1 = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--ki
 
 
 @pytest.fixture
-def settings() -> Iterator[dict[str, str]]:
+def silent() -> Iterator[socket.socket]:
+    with socket.create_server(("127.0.0.1", 0), backlog=100) as server:
+        server.setblocking(False)
+        yield server
+
+
+@pytest.fixture
+def settings(silent: socket.socket) -> dict[str, str]:
     """An Orbit and a MySQL that accept connections and say nothing, so that no start ends by itself."""
-    with socket.create_server(("127.0.0.1", 0), backlog=100) as silent:
-        port = silent.getsockname()[1]
-        yield {
-            "ORBIT_URL": f"http://127.0.0.1:{port}",
-            "ORBIT_TOKEN": "t" * 43,
-            "ORBIT_QUEUE_ID": ID,
-            "ORBIT_SUBSCRIPTION_ID": ID,
-            "ORBIT_RECEIVER_DSN": f"mysql://user:password@127.0.0.1:{port}/receiver",
-            "ORBIT_MYSQL_DSN": f"mysql://user:password@127.0.0.1:{port}/orbit",
-        }
+    port = silent.getsockname()[1]
+    return {
+        "ORBIT_URL": f"http://127.0.0.1:{port}",
+        "ORBIT_TOKEN": "t" * 43,
+        "ORBIT_QUEUE_ID": ID,
+        "ORBIT_SUBSCRIPTION_ID": ID,
+        "ORBIT_RECEIVER_DSN": f"mysql://user:password@127.0.0.1:{port}/receiver",
+        "ORBIT_MYSQL_DSN": f"mysql://user:password@127.0.0.1:{port}/orbit",
+    }
 
 
 def may_be_process_1() -> bool:
@@ -125,7 +131,9 @@ async def test_a_signal_while_a_workers_module_is_imported_ends_the_worker(
     assert (process.returncode, out) == (0, b"worker_drained=true started=0 confirmed=0 running=0\n"), err
 
 
-async def test_an_interrupted_bootstrap_leaves_no_file(settings: dict[str, str], tmp_path: Path) -> None:
+async def test_an_interrupted_bootstrap_leaves_no_file(
+    silent: socket.socket, settings: dict[str, str], tmp_path: Path
+) -> None:
     output = tmp_path / "credentials.json"
     names = [f"--{name}=a" for name in ("application", "namespace", "environment", "queue")]
     process = await asyncio.create_subprocess_exec(
@@ -135,12 +143,11 @@ async def test_an_interrupted_bootstrap_leaves_no_file(settings: dict[str, str],
         stderr=asyncio.subprocess.PIPE,
     )
     async with asyncio.timeout(WAIT_S):
-        while not output.exists():
-            assert process.returncode is None
-            await asyncio.sleep(0.01)
-        # The file is created shortly before the connection to the database, which never answers.
-        await asyncio.sleep(STEP_S)
-        process.send_signal(signal.SIGINT)
-        _, err = await process.communicate()
+        # The file is created before the connection to the database, which never answers.
+        connection, _ = await asyncio.get_running_loop().sock_accept(silent)
+        with connection:
+            assert output.exists()
+            process.send_signal(signal.SIGINT)
+            _, err = await process.communicate()
     assert (process.returncode, err) == (130, b"error: interrupted\n")
     assert not output.exists()

@@ -17,7 +17,6 @@ import pytest
 
 from orbit.protocol.http.tasks import RecoverySafety, RetryPolicy
 from orbit.protocol.json.values import new_id
-from orbit.protocol.limits import Limits
 from orbit.sdk import (
     Attempt,
     Disposition,
@@ -31,8 +30,8 @@ from orbit.sdk import (
 )
 from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved, subscribe, task
-from tests.support.platform.nodes import fresh_credentials, running_node
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import bench
 from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
 from tests.support.sdk.working import working
@@ -42,14 +41,23 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from typing import Self
 
-    from orbit.mysql.dsn import DSN
     from tests.support.database.servers import ReceiverDSNs
     from tests.support.platform.nodes import Node
 
 WAIT_S = 20.0
-LEASE_S = 1.0
 DAY_S = 86_400.0
 RESULT_EVENTS = ["task.succeeded", "task.failed", "task.cancelled", "task.needs_review"]
+WORKER = """
+import runpy, signal
+from orbit.runtime import lease_clock
+
+def woke_up(*_, before=lease_clock._boottime):
+    lease_clock._boottime = lambda: before() + 60
+
+signal.signal(signal.SIGCONT, woke_up)
+runpy.run_module("tests.support.sdk.worker_process", run_name="__main__")
+"""
+"""A worker for which a stop has lasted longer than its lease, so that no test waits for that."""
 
 
 class WorkerProcess:
@@ -58,11 +66,13 @@ class WorkerProcess:
     def __init__(self, variables: dict[str, str], result: str, *, clock_off_s: float = 0.0) -> None:
         self._variables = {**variables, "WORKER_CLOCK_OFF_S": str(clock_off_s)}
         self._result = result
+        # A wall clock must be shifted before anything is imported.
+        self._program = ("-m", "tests.support.sdk.worker_process") if clock_off_s else ("-c", WORKER)
         self._process: asyncio.subprocess.Process | None = None
 
     async def __aenter__(self) -> Self:
         self._process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tests.support.sdk.worker_process", self._result),
+            *(sys.executable, *self._program, self._result),
             cwd=ROOT,
             env={"PATH": os.environ["PATH"], **self._variables},
             stdin=asyncio.subprocess.PIPE,
@@ -100,31 +110,31 @@ class WorkerProcess:
 
 @dataclass(frozen=True)
 class Place:
-    """A node with short leases, a client, and the environment of a worker process."""
+    """A node, a client, and the environment of a worker process."""
 
     node: Node
     client: OrbitClient
     credentials: dict[str, Any]
     variables: dict[str, str]
 
-    async def ended_leases(self, attempt_id: str) -> None:
-        """Wait until the platform has ended an attempt."""
-        async with asyncio.timeout(WAIT_S):
-            while await rows(self.node, STATE, attempt_id=attempt_id) != [("ENDED", "LEASE_EXPIRED")]:
-                await asyncio.sleep(0.02)
+    async def end_lease(self, attempt_id: str) -> None:
+        """Let an attempt's lease be over, and wait until the platform has ended the attempt."""
+        await rows(self.node, LAPSE, attempt_id=attempt_id)
+        await eventually(
+            lambda: rows(self.node, STATE, attempt_id=attempt_id), lambda found: found == [("ENDED", "LEASE_EXPIRED")]
+        )
 
 
+LAPSE = "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) WHERE attempt_id = :attempt_id"
 STATE = "SELECT state, outcome FROM attempts WHERE attempt_id = :attempt_id"
 EVENTS = "SELECT event_type FROM events WHERE task_id = :task_id ORDER BY task_version"
 
 
 @pytest.fixture
-async def place(platform_dsn: DSN, tmp_path: Path) -> AsyncIterator[Place]:
-    async with running_node(platform_dsn, limits=Limits(task_lease_s=LEASE_S, node_poll_s=0.1)) as node:
-        credentials = await fresh_credentials(platform_dsn)
-        path = tmp_path / "worker.json"
-        async with OrbitClient(node.base_url, saved(path, credentials)) as client:
-            yield Place(node, client, credentials, {"ORBIT_URL": node.base_url, "ORBIT_CREDENTIALS_FILE": str(path)})
+async def place(node: Node, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[Place]:
+    path = tmp_path / "worker.json"
+    async with OrbitClient(node.base_url, saved(path, credentials)) as client:
+        yield Place(node, client, credentials, {"ORBIT_URL": node.base_url, "ORBIT_CREDENTIALS_FILE": str(path)})
 
 
 @pytest.mark.parametrize("first", ["the zombie reports first", "the zombie reports last"])
@@ -153,7 +163,7 @@ async def test_a_zombies_report_is_evidence_and_the_other_workers_counts(
             assert (leased["task_id"], leased["epoch"]) == (task_id, 1)
             await zombie.said("started")
             zombie.send(signal.SIGSTOP)
-            await place.ended_leases(leased["attempt_id"])
+            await place.end_lease(leased["attempt_id"])
 
             registration = new_worker_registration(place.credentials["queue_id"], 1, [TEXT])
             async with working(place.client, registration, capacity=1) as other:
