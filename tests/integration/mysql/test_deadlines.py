@@ -3,30 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.mysql.lane import Outcome, Tally
-from orbit.mysql.times import DEFAULT_TIMES
 from tests.support.database.lanes import (
+    BUDGET_S,
     BUMP,
     COUNT,
     INSERT,
+    PATIENT,
     Gate,
     LaneBench,
     holding,
     inserting,
+    later,
     settled,
-    until,
 )
+from tests.support.processes.waiting import until
+from tests.support.timeouts import time_out
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
-BUDGET_S = 10.0
+
+LONG_S = 3600.0
+"""A budget that is told apart from that of other lanes."""
 
 
 async def test_a_spent_budget_takes_back_what_was_done(bench: LaneBench) -> None:
@@ -36,9 +40,11 @@ async def test_a_spent_budget_takes_back_what_was_done(bench: LaneBench) -> None
         await transaction.execute(INSERT, {"id": "a"})
         await gate.stop()
 
-    await lane.open()
+    task = asyncio.create_task(lane.run(work, budget_s=LONG_S))
+    await gate.reached()
+    await time_out(LONG_S)
     with pytest.raises(NotCommitted, match="the budget was spent") as caught:
-        await lane.run(work, budget_s=1.0)
+        await settled(task)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (None, Kind.RETRY, Stage.WORKING)
     assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
     assert lane.tally == Tally(not_committed=1, opened=1)
@@ -53,19 +59,21 @@ async def test_without_a_budget_nothing_is_started(bench: LaneBench, budget_s: f
     assert lane.tally == Tally(not_committed=1)
 
 
-async def test_commit_is_not_started_when_the_budget_is_spent(bench: LaneBench) -> None:
+async def test_commit_is_not_started_when_the_budget_is_spent(
+    bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     lane = bench.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
+        later(monkeypatch, BUDGET_S)
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
             return  # swallows the deadline
 
-    await lane.open()
     with pytest.raises(NotCommitted, match="the budget was spent") as caught:
-        await lane.run(work, budget_s=1.0)
+        await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.RETRY
     assert await bench.ids() == []
 
@@ -85,19 +93,22 @@ async def test_a_timeout_of_the_works_own_is_a_verdict(bench: LaneBench) -> None
 
 @pytest.mark.parametrize("limit", ["statement_s", "budget"])
 async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, limit: str) -> None:
-    holder, gate = bench.lane(), Gate()
-    lane = bench.lane(replace(DEFAULT_TIMES, statement_s=1.0) if limit == "statement_s" else DEFAULT_TIMES)
+    holder, lane, gate, ids = bench.lane(), bench.lane(), Gate(), list[int]()
     await bench.sql("INSERT INTO t (id) VALUES ('hot')")
 
     async def work(transaction: Transaction) -> None:
+        ids.append(transaction.connection_id)
         await transaction.execute(INSERT, {"id": "mine"})
         await transaction.execute(BUMP, {"id": "hot"})
 
     held = asyncio.create_task(holder.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
-    await lane.open()
+    waiting = asyncio.create_task(lane.run(work, budget_s=LONG_S))
+    await until(lambda: bool(ids))
+    await bench.waits_for_lock(ids[0])
+    await time_out(LONG_S if limit == "budget" else PATIENT.statement_s)
     with pytest.raises(NotCommitted) as caught:
-        await lane.run(work, budget_s=1.0 if limit == "budget" else BUDGET_S)
+        await settled(waiting)
     gate.open()
     await settled(held)
     reason = "no answer in time" if limit == "statement_s" else "the budget was spent"

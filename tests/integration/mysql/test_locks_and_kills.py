@@ -10,29 +10,27 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, StatementFailed, unconfirmed_behind
-from orbit.mysql.lane import Lane, Outcome, Tally
+from orbit.mysql.lane import Outcome, Tally
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES
-from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.database.lanes import (
+    BUDGET_S,
     BUMP,
     INSERT,
+    PATIENT,
     Gate,
     LaneBench,
     holding,
+    inserting,
     settled,
-    until,
 )
-from tests.support.processes.waiting import eventually
+from tests.support.processes.waiting import eventually, until
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
 
-BUDGET_S = 10.0
-SHORT_LOCKS = replace(DEFAULT_TIMES, row_lock_s=1)
+SHORT_LOCKS = replace(PATIENT, row_lock_s=1)
 
 
 async def test_a_lock_wait_timeout_undoes_the_whole_transaction(bench: LaneBench) -> None:
@@ -138,12 +136,14 @@ async def test_a_connection_killed_between_statements_is_replaced_for_the_next_t
 
 @pytest.mark.parametrize("ended_by", ["KILL", "wait_timeout"])
 async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(bench: LaneBench, ended_by: str) -> None:
-    lane = bench.lane(replace(DEFAULT_TIMES, wait_timeout_s=1, idle_s=0.5))
+    lane = bench.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
         if ended_by == "KILL":
             await bench.kill(transaction.connection_id)
+        else:
+            await transaction.execute(Statement("SET SESSION wait_timeout = 1"))
         await until(lambda: lane._connection is not None and lane._connection.lost)
 
     with pytest.raises(NotCommitted, match="the connection was lost before COMMIT") as caught:
@@ -172,7 +172,7 @@ async def test_a_connection_that_died_while_idle_costs_nothing(bench: LaneBench)
 async def test_a_connection_idle_for_too_long_is_replaced_before_the_transaction(bench: LaneBench) -> None:
     lane = bench.lane()
     ids = [await lane.read(_connection_id, budget_s=BUDGET_S)]
-    lane._used_at -= DEFAULT_TIMES.idle_s + 1
+    lane._used_at -= PATIENT.idle_s + 1
     ids.append(await lane.read(_connection_id, budget_s=BUDGET_S))
     assert ids[0] != ids[1]
     await bench.gone(ids[0])
@@ -198,14 +198,15 @@ async def _connection_id(transaction: Transaction) -> int:
 @pytest.mark.parametrize("ending", ["timeout", "kill", "cancel"])
 async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) -> None:
     holder, gate = bench.lane(), Gate()
-    lane = bench.lane(replace(DEFAULT_TIMES, metadata_lock_s=1) if ending == "timeout" else DEFAULT_TIMES)
+    lane = bench.lane(replace(PATIENT, metadata_lock_s=1) if ending == "timeout" else PATIENT)
     await bench.sql("INSERT INTO t (id) VALUES ('hot')")
     held = asyncio.create_task(holder.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
     connection_id = await lane.read(_connection_id, budget_s=BUDGET_S)
     task = asyncio.create_task(lane.define(Statement("ALTER TABLE t ADD COLUMN x INT"), budget_s=BUDGET_S))
     waits = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state = 'Waiting for table metadata lock'"
-    await eventually(lambda: bench.sql(waits, connection_id))
+    if ending != "timeout":
+        await eventually(lambda: bench.sql(waits, connection_id))
     if ending == "kill":
         await bench.kill(connection_id)
     if ending == "cancel":
@@ -222,19 +223,11 @@ async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) 
     assert lane.tally.dropped == 1
 
 
-async def test_a_privilege_that_is_granted_counts_for_the_next_transaction(mysql: MySQLServer) -> None:
-    database = mysql.create_database("granted")
-    dsn = mysql.create_account(database, ("SELECT",))
-    lane = Lane(dsn)
-    try:
-        with admin_cursor(database.admin) as cursor:
-            cursor.execute("CREATE TABLE t (id INT PRIMARY KEY)")
-            insert = Statement("INSERT INTO t VALUES (1)")
-            with pytest.raises(NotCommitted) as caught:
-                await lane.run(lambda tx: tx.execute(insert), budget_s=BUDGET_S)
-            assert caught.value.errno == 1142
-            cursor.execute(f"GRANT INSERT ON `{dsn.database}`.* TO `{dsn.user}`@`%`")
-        await lane.run(lambda tx: tx.execute(insert), budget_s=BUDGET_S)
-    finally:
-        await lane.close()
-        mysql.drop_database(database)
+async def test_a_privilege_that_is_granted_counts_for_the_next_transaction(bench: LaneBench) -> None:
+    lane, privilege = bench.lane(), f"INSERT ON `{bench.dsn.database}`.*"
+    await bench.sql(f"REVOKE {privilege} FROM %s", bench.dsn.user)
+    with pytest.raises(NotCommitted) as caught:
+        await lane.run(inserting("a"), budget_s=BUDGET_S)
+    assert caught.value.errno == 1142
+    await bench.sql(f"GRANT {privilege} TO %s", bench.dsn.user)
+    await lane.run(inserting("a"), budget_s=BUDGET_S)

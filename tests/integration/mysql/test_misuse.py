@@ -10,6 +10,7 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
+    BUDGET_S,
     INSERT,
     Gate,
     LaneBench,
@@ -20,8 +21,6 @@ from tests.support.database.lanes import (
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
-
-BUDGET_S = 10.0
 
 
 async def test_ddl_inside_a_transaction_is_found_out_at_once(bench: LaneBench) -> None:

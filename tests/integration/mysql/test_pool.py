@@ -12,29 +12,31 @@ from orbit.mysql.lane import Lane, Tally
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
+    BUDGET_S,
     COUNT,
     INSERT,
     PATIENCE_S,
+    PATIENT,
     Gate,
     LaneBench,
     closing,
     holding,
     inserting,
+    later,
     settled,
-    until,
 )
+from tests.support.processes.waiting import until
+from toxiproxy import MySQLProxy
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.transaction import Transaction
 
-BUDGET_S = 10.0
-
 
 @pytest.fixture
 async def pool(bench: LaneBench) -> AsyncIterator[LanePool]:
-    made = LanePool(bench.dsn, 2, name="test")
+    made = LanePool(bench.dsn, 2, PATIENT, name="test")
     yield made
     await made.close()
 
@@ -120,13 +122,13 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
     run, second = Lane.run, inserting("a")
 
     async def noting(lane: Lane, work: Callable[[Transaction], Awaitable[object]], *, budget_s: float) -> object:
-        if work is second:  # the node of other tests has lanes too
+        if work is second:
             budgets.append(budget_s)
         return await run(lane, work, budget_s=budget_s)
 
     monkeypatch.setattr(Lane, "run", noting)
     clock, gate = asyncio.get_running_loop().time, Gate()
-    async with closing(LanePool(bench.dsn, 1, name="test")) as pool:
+    async with closing(LanePool(bench.dsn, 1, PATIENT, name="test")) as pool:
         held = asyncio.create_task(pool.run(in_use(gate), budget_s=BUDGET_S))
         await gate.reached()
         waiting = asyncio.create_task(pool.run(second, budget_s=BUDGET_S))
@@ -171,6 +173,7 @@ async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePo
         await transaction.execute(INSERT, {"id": "a"})
         if attempts == 1:
             await bench.kill(transaction.connection_id)
+            await bench.gone(transaction.connection_id)
         if attempts == 3:
             gate.open()
             await settled(held)
@@ -196,7 +199,9 @@ async def test_run_again_does_not_repeat_what_will_fail_again(pool: LanePool) ->
     assert attempts == 1
 
 
-async def test_run_again_gives_up_inside_its_budget(pool: LanePool, bench: LaneBench) -> None:
+async def test_run_again_gives_up_inside_its_budget(
+    pool: LanePool, bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     attempts = 0
 
     async def work(transaction: Transaction) -> None:
@@ -204,13 +209,15 @@ async def test_run_again_gives_up_inside_its_budget(pool: LanePool, bench: LaneB
         attempts += 1
         await transaction.execute(INSERT, {"id": "a"})
         await bench.kill(transaction.connection_id)
+        await bench.gone(transaction.connection_id)
+        if attempts == 2:
+            later(monkeypatch, BUDGET_S)
         await transaction.execute(INSERT, {"id": "b"})
 
-    async with asyncio.timeout(PATIENCE_S):
-        with pytest.raises(NotCommitted) as caught:
-            await pool.run_again(work, budget_s=0.5)
+    with pytest.raises(NotCommitted) as caught:
+        await pool.run_again(work, budget_s=BUDGET_S)
     assert caught.value.kind in {Kind.RECONNECT, Kind.RETRY}
-    assert attempts > 1
+    assert attempts == 2
     assert await bench.ids() == []
 
 
@@ -223,7 +230,7 @@ async def test_a_closed_pool_closes_lanes_as_they_come_back(bench: LaneBench) ->
         await gate.stop()
         return await transaction.fetch_one(COUNT)
 
-    async with closing(LanePool(bench.dsn, 2, name="test")) as pool:
+    async with closing(LanePool(bench.dsn, 2, PATIENT, name="test")) as pool:
         task = asyncio.create_task(pool.read(work, budget_s=BUDGET_S))
         await gate.reached()
         await pool.close()
@@ -240,19 +247,17 @@ async def test_a_pool_has_at_least_one_lane(bench: LaneBench) -> None:
 
 
 async def test_a_read_takes_one_round_trip_and_can_write_nothing(pool: LanePool, bench: LaneBench) -> None:
-    async def statements() -> int:
-        (row,) = await bench.sql("SHOW GLOBAL STATUS LIKE 'Com_rollback'")
-        return int(row[1])
-
     async def look(transaction: Transaction) -> object:
         return await transaction.fetch(COUNT)
 
-    await pool.read(look, budget_s=BUDGET_S)
-    before = await statements()
-    for _ in range(5):
-        assert await pool.read(look, budget_s=BUDGET_S) == [(0,)]
-    # The server is this test's worker's own, but others' sessions may end on it.
-    assert await statements() - before < 5
+    async with (
+        MySQLProxy(*bench.dsn.hosts[0]) as proxy,
+        LanePool(bench.dsn.with_host("127.0.0.1", proxy.port), 1, PATIENT, name="test") as counted,
+    ):
+        await counted.read(look, budget_s=BUDGET_S)
+        before = proxy.round_trips(1)
+        assert await counted.read(look, budget_s=BUDGET_S) == [(0,)]
+        assert proxy.round_trips(1) == before + 1
 
     with pytest.raises(NotCommitted) as caught:
         await pool.read(inserting("a"), budget_s=BUDGET_S)

@@ -13,13 +13,12 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.rows import Batch, InsertRows, MissedRow, RepeatedRow, UpdateRows
 from orbit.mysql.statement import Statement, bound, compile_statement
-from tests.support.database.lanes import closing
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable
+    from collections.abc import Awaitable
 
     from orbit.mysql.transaction import Transaction
-    from tests.support.database.servers import ReceiverDSNs
+    from tests.support.database.lanes import LaneBench
 
 THINGS = Table(
     "things",
@@ -43,12 +42,11 @@ def row(name: str, **more: object) -> dict[str, object]:
 
 
 @pytest.fixture
-async def things(receiver_dsns: ReceiverDSNs) -> AsyncIterator[Lane]:
-    """A lane of an account with SELECT, INSERT and UPDATE; the table is there."""
-    async with closing(Lane(receiver_dsns.admin)) as admin:
-        await admin.define(CreateTable(THINGS), budget_s=10)
-    async with closing(Lane(receiver_dsns.run)) as made:
-        yield made
+async def things(bench: LaneBench) -> Lane:
+    """A lane of a database that has the table."""
+    lane = bench.lane()
+    await lane.define(CreateTable(THINGS), budget_s=10)
+    return lane
 
 
 async def test_rows_get_their_own_values_and_others_stay(things: Lane) -> None:

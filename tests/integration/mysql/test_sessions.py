@@ -19,10 +19,10 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.mysql.lane import Lane, Outcome
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.runtime.settings import Environment
-from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.database.lanes import PATIENCE_S, LaneBench, be_patient, inserting, until
+from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, LaneBench, inserting
+from tests.support.processes.waiting import until
+from tests.support.timeouts import timing_out
 from toxiproxy import CutInHandshake, MySQLProxy, Point, SilentConnect
 
 if TYPE_CHECKING:
@@ -30,9 +30,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
-
-BUDGET_S = 10.0
 
 
 async def _fetch_one(lane: Lane, text: str, **parameters: Any) -> tuple[Any, ...]:
@@ -59,7 +56,7 @@ def _free_port() -> int:
 
 
 async def test_a_session_has_the_settings_that_everything_rests_on(bench: LaneBench) -> None:
-    lane = bench.lane(LaneTimes(wait_timeout_s=31, row_lock_s=4, metadata_lock_s=5))
+    lane = bench.lane(replace(PATIENT, wait_timeout_s=31, row_lock_s=4, metadata_lock_s=5))
     row = await _fetch_one(
         lane,
         "SELECT @@SESSION.autocommit, @@SESSION.transaction_isolation, @@SESSION.completion_type, @@SESSION.time_zone,"
@@ -85,7 +82,7 @@ async def test_a_session_has_the_settings_that_everything_rests_on(bench: LaneBe
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 async def test_the_kernel_watches_the_link_on_either_event_loop(bench: LaneBench, loop: str) -> None:
     async def measure() -> list[int]:
-        lane = Lane(bench.dsn)
+        lane = Lane(bench.dsn, PATIENT)
         try:
             await lane.open()
             assert lane._connection is not None
@@ -108,35 +105,34 @@ async def test_the_kernel_watches_the_link_on_either_event_loop(bench: LaneBench
     assert await asyncio.to_thread(run, measure()) == [1, 5, 2, 3, 5000]
 
 
-@pytest.mark.parametrize(
-    "value",
-    [
-        "",
-        'it\'s "quoted" `so`',
-        "back\\slash \\' \\\\",
-        "\x00\x01\n\r\t\x1a\x7f",
-        "100% %s %(x)s %%",
-        "e\u0301 ﬁ ß 你好 😀 \u2028 \ufeff \U0010ffff",
-        "'; DROP TABLE t; --",
-        "x" * 300_000 + "'\\" * 100_000,
-        b"",
-        bytes(range(256)),
-        0,
-        -(2**63),
-        2**64 - 1,
-        Decimal("18446744073709551617.1000"),
-        1.5,
-        -2.5e-300,
-        datetime(2026, 1, 2, 3, 4, 5, 678901),  # noqa: DTZ001 - what the driver returns
-        None,
-    ],
-    ids=lambda value: repr(value)[:24],
-)
-async def test_a_value_comes_back_as_it_went(bench: LaneBench, value: Any) -> None:
-    expression = "CAST(%s AS DATETIME(6))" if isinstance(value, datetime) else "%s"
-    (back,) = await _fetch_one(bench.lane(), f"SELECT {expression}", value=value)
-    assert back == value
-    assert type(back) is type(value)
+VALUES = [
+    "",
+    'it\'s "quoted" `so`',
+    "back\\slash \\' \\\\",
+    "\x00\x01\n\r\t\x1a\x7f",
+    "100% %s %(x)s %%",
+    "e\u0301 ﬁ ß 你好 😀 \u2028 \ufeff \U0010ffff",
+    "'; DROP TABLE t; --",
+    "x" * 300_000 + "'\\" * 100_000,
+    b"",
+    bytes(range(256)),
+    0,
+    -(2**63),
+    2**64 - 1,
+    Decimal("18446744073709551617.1000"),
+    1.5,
+    -2.5e-300,
+    datetime(2026, 1, 2, 3, 4, 5, 678901),  # noqa: DTZ001 - what the driver returns
+    None,
+]
+
+
+async def test_a_value_comes_back_as_it_went(bench: LaneBench) -> None:
+    lane = bench.lane()
+    for value in VALUES:
+        expression = "CAST(%s AS DATETIME(6))" if isinstance(value, datetime) else "%s"
+        (back,) = await _fetch_one(lane, f"SELECT {expression}", value=value)
+        assert (type(back), back) == (type(value), value)
 
 
 async def test_a_time_with_a_zone_is_stored_in_utc(bench: LaneBench) -> None:
@@ -179,13 +175,11 @@ async def test_an_unknown_host_is_named_as_such(bench: LaneBench) -> None:
 async def test_a_server_that_accepts_and_says_nothing_is_left_in_time(bench: LaneBench) -> None:
     async with _proxied(bench) as (proxy, dsn):
         silent = proxy.arm(SilentConnect())
-        lane = bench.lane(replace(DEFAULT_TIMES, connect_s=0.2), dsn=dsn)
-        async with asyncio.timeout(PATIENCE_S):
+        lane = bench.lane(dsn=dsn)
+        async with timing_out(PATIENT.connect_s, after=silent):
             failure = await _refused(lane)
-        assert silent.fired
         assert (failure.errno, failure.kind) == (None, Kind.RECONNECT)
         assert failure.reason.endswith("no answer in time")
-        be_patient(lane)
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert await bench.ids() == ["a"]
 
@@ -325,11 +319,12 @@ async def test_a_first_login_without_tls_works(bench: LaneBench) -> None:
 
 async def test_a_host_that_does_not_answer_is_passed_over(bench: LaneBench) -> None:
     async with _proxied(bench) as (proxy, silent):
-        proxy.arm(SilentConnect())
+        armed = proxy.arm(SilentConnect())
         hosts = (("127.0.0.1", _free_port()), silent.hosts[0], bench.dsn.hosts[0])
-        lane = bench.lane(replace(DEFAULT_TIMES, connect_s=60.0), dsn=replace(bench.dsn, hosts=hosts))
+        lane = bench.lane(replace(PATIENT, connect_s=3600.0), dsn=replace(bench.dsn, hosts=hosts))
         # The silent host may take its share of the budget and no more.
-        await lane.run(inserting("a"), budget_s=4.0)
+        async with timing_out(600 / 2, after=armed):
+            await lane.run(inserting("a"), budget_s=600)
     assert await bench.ids() == ["a"]
 
 
@@ -338,7 +333,7 @@ async def test_the_host_that_served_last_is_asked_first(bench: LaneBench) -> Non
         cut = proxy.arm(CutInHandshake(at="greeting"))
         lane = bench.lane(dsn=replace(bench.dsn, hosts=(first.hosts[0], bench.dsn.hosts[0])))
         await lane.run(inserting("a"), budget_s=BUDGET_S)
-        lane._used_at -= DEFAULT_TIMES.idle_s + 1
+        lane._used_at -= PATIENT.idle_s + 1
         await lane.run(inserting("b"), budget_s=BUDGET_S)
         assert cut.fired
         assert lane.tally.opened == 2
@@ -353,7 +348,7 @@ async def test_of_several_failures_one_that_may_pass_is_reported(bench: LaneBenc
 
 
 async def test_a_password_that_is_replaced_in_the_file_of_the_dsn_is_used_without_a_restart(
-    bench: LaneBench, mysql: MySQLServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    bench: LaneBench, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
     path = tmp_path / "dsn"
@@ -361,15 +356,14 @@ async def test_a_password_that_is_replaced_in_the_file_of_the_dsn_is_used_withou
     path.write_text(bench.dsn.render())
     environment = Environment({"DSN_FILE": str(path)})
     dsn = DSN.parse(environment.secret("DSN"), source="DSN", again=environment.again("DSN"))
-    pool = LanePool(dsn, 2, name="test")
+    pool = LanePool(dsn, 2, PATIENT, name="test")
     await pool.run(inserting("a"), budget_s=BUDGET_S)
-    with admin_cursor(mysql.admin) as cursor:
-        cursor.execute(f"ALTER USER '{dsn.user}' IDENTIFIED BY 'replaced' RETAIN CURRENT PASSWORD")
-        path.write_text(bench.dsn.with_account(dsn.user, "replaced").render())
-        cursor.execute(f"ALTER USER '{dsn.user}' DISCARD OLD PASSWORD")
-        cursor.execute("SELECT id FROM information_schema.processlist WHERE user = %s", (dsn.user,))
-        for (connection_id,) in cursor.fetchall():
-            cursor.execute(f"KILL {connection_id}")
+    await bench.sql("ALTER USER %s IDENTIFIED BY 'replaced' RETAIN CURRENT PASSWORD", dsn.user)
+    path.write_text(bench.dsn.with_account(dsn.user, "replaced").render())
+    await bench.sql("ALTER USER %s DISCARD OLD PASSWORD", dsn.user)
+    ((connection_id,),) = await bench.sql("SELECT id FROM performance_schema.processlist WHERE user = %s", dsn.user)
+    await bench.kill(connection_id)
+    await bench.gone(connection_id)
     await pool.run_again(inserting("b"), budget_s=BUDGET_S)
     # A file that is half written changes nothing.
     path.write_text("mysql://")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
@@ -11,11 +12,11 @@ import pytest
 
 from orbit.mysql.errors import DatabaseError, DuplicateKey, NotCommitted
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import LaneTimes
 from tests.support.database.lanes import (
     BUMP,
     INSERT,
     PATIENCE_S,
+    PATIENT,
     Gate,
     LaneBench,
     inserting,
@@ -63,7 +64,8 @@ async def another_session(bench: LaneBench) -> AsyncIterator[None]:
 @pytest.mark.parametrize("name", FAILURES)
 async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(bench: LaneBench, name: str) -> None:
     failing, error, errno = FAILURES[name]
-    lane = bench.lane(LaneTimes(statement_s=LONG_S, row_lock_s=1))
+    # The answer of the waiting statement cannot come within `cleanup_s`.
+    lane = bench.lane(replace(PATIENT, statement_s=LONG_S, row_lock_s=1, cleanup_s=0.1))
 
     async def work(transaction: Transaction) -> None:
         await transaction.together(failing, (WAIT, {}), duplicate_ok=True)
@@ -78,7 +80,7 @@ async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(be
 
 
 async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) -> None:
-    lane = bench.lane(LaneTimes(statement_s=LONG_S, cleanup_s=LONG_S))
+    lane = bench.lane(replace(PATIENT, statement_s=LONG_S, cleanup_s=LONG_S))
 
     async def work(transaction: Transaction) -> None:
         await transaction.together((INSERT, {"id": "new"}), (WAIT, {}), duplicate_ok=True)

@@ -11,20 +11,20 @@ from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted, Stage, Statemen
 from orbit.mysql.lane import Outcome, Tally
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
+    BUDGET_S,
     BUMP,
     COUNT,
     INSERT,
     LaneBench,
     inserting,
+    proxied_lane,
 )
-from toxiproxy import MySQLProxy
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit.mysql.transaction import Answer, Transaction
 
-BUDGET_S = 10.0
 TRIGGERS = [f"{when} {what}" for when in ("BEFORE", "AFTER") for what in ("INSERT", "UPDATE", "DELETE")]
 
 
@@ -261,8 +261,7 @@ async def test_ddl_that_the_server_refused_is_not_committed(bench: LaneBench, dd
 
 
 async def test_statements_together_are_run_in_order_in_one_round_trip(bench: LaneBench) -> None:
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
-        lane = bench.lane(dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
+    async with proxied_lane(bench) as (_, lane):
 
         async def work(tx: Transaction) -> list[Answer]:
             return await tx.together((INSERT, {"id": "a"}), (COUNT, {}), (BUMP, {"id": "a"}), (COUNT, {}))
@@ -270,7 +269,6 @@ async def test_statements_together_are_run_in_order_in_one_round_trip(bench: Lan
         inserted, counted, bumped, _ = await lane.run(work, budget_s=BUDGET_S)
         assert (inserted.rowcount, counted.rows, bumped.rowcount) == (1, [(1,)], 1)
         assert await bench.ids() == ["a"]
-        await lane.close()
 
 
 async def test_the_last_query_of_a_read_also_rolls_back(bench: LaneBench) -> None:

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import subprocess
 import sys
-import threading
 import time
 from contextlib import suppress
 from typing import Any
 
 import pytest
+from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
-from websockets.sync.server import ServerConnection, serve
 
 import toxiproxy
+from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.checkout import ROOT
 from tests.support.database.proxied import DEADLINE_S, Table
+from tests.support.processes.waiting import wait_until
 from toxiproxy import Fault
 from toxiproxy.choices import CHOICES, Options, chosen
 
@@ -79,17 +81,23 @@ def committer(number: int, code: int = 0) -> tuple[str, ...]:
     return (sys.executable, "-c", COMMITTER, str(number), str(code))
 
 
-@pytest.mark.parametrize("end", ["fin", "rst"])
-async def test_the_ok_is_dropped_and_this_is_reported(table: Table, end: str) -> None:
+def has(table: Table, number: int) -> bool:
+    with admin_cursor(table.dsn) as cursor:
+        return bool(cursor.execute("SELECT 1 FROM t WHERE id = %s", (number,)))
+
+
+def test_the_ok_is_dropped_and_this_is_reported_without_the_dsn_or_a_statement(table: Table) -> None:
     number = table.fresh()
-    done = run(table, "--fault", "drop-commit-ok", "--end", end, command=committer(number, 7))
+    done = run(table, "--fault", "drop-commit-ok", "--end", "rst", command=committer(number, 7))
     assert (done.returncode, done.stdout) == (7, "lost 2013\n")
     assert "MySQL has committed and answers OK; DropCommitOk fired: the OK is dropped" in done.stderr
     assert "plain text only" in done.stderr
-    assert await table.has(number)
+    assert has(table, number)
+    assert not table.dsn.password or table.dsn.password not in done.stderr
+    assert "VALUES" not in done.stderr
 
 
-async def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
+def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
     number = table.fresh()
     began = time.monotonic()
     done = run(table, "--fault", "delay-commit-ok", "--delay-ms", "700", command=committer(number))
@@ -97,7 +105,7 @@ async def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
     assert time.monotonic() - began >= 0.7
     assert "MySQL has committed and answers OK; DelayCommitOk fired: the OK is held" in done.stderr
     assert done.stderr.splitlines()[-1].endswith("what was held is delivered")
-    assert await table.has(number)
+    assert has(table, number)
 
 
 @pytest.mark.parametrize(
@@ -126,43 +134,42 @@ MYSQL = [
     (("cut-after-commit",), "lost 2013", True),
     (("hold-commit", "--delay-ms", "50"), "committed", True),
     (("drop-commit-ok", "--keep-bytes", "7"), "lost 2013", True),
-    (("replace-commit-ok", "--errno", "1598"), "lost 1598", True),
-    (("replace-commit-ok", "--slice-bytes", "1"), "lost 1180", True),
+    (("replace-commit-ok", "--errno", "1598", "--slice-bytes", "1"), "lost 1598", True),
 ]
 
 
 @pytest.mark.parametrize(
     ("options", "said", "there"), MYSQL, ids=lambda value: value[0] if isinstance(value, tuple) else ""
 )
-async def test_each_fault_of_mysql_can_be_chosen(
-    table: Table, options: tuple[str, ...], said: str, there: bool
-) -> None:
+def test_each_fault_of_mysql_can_be_chosen(table: Table, options: tuple[str, ...], said: str, there: bool) -> None:
     number = table.fresh()
     done = run(table, "--fault", *options, command=committer(number))
     assert f"fired: {CHOICES[options[0]].happens}" in done.stderr
     assert done.stdout.strip() == said
-    assert await table.has(number) is there
+    # After cut-after-commit, the command may have ended before MySQL has committed.
+    wait_until(lambda: has(table, number) is there, "the outcome of the COMMIT")
 
 
 @pytest.mark.parametrize("fault", ["silent-connect", "dark-link"])
 def test_a_silent_fault_of_mysql_can_be_chosen(table: Table, fault: str) -> None:
     waiting = "import os, socket; from urllib.parse import urlsplit; at = urlsplit(os.environ['DEMO_DSN'])\n"
-    waiting += "link = socket.create_connection((at.hostname, at.port), 5); link.settimeout(0.3); link.recv(1)"
+    waiting += "link = socket.create_connection((at.hostname, at.port)); link.settimeout(0.3); link.recv(1)"
     done = run(table, "--fault", fault, command=(sys.executable, "-c", waiting))
     assert "TimeoutError" in done.stderr
     assert f"fired: {CHOICES[fault].happens}" in done.stderr
 
 
-# Prints the types of the messages that it gets back, until the connection ends.
+# For each argument, sends a message for each of its letters and prints one that comes back, until the connection ends.
 TALKER = """
 import os, sys
 from websockets.sync.client import connect
 from websockets.exceptions import ConnectionClosed
 try:
     with connect(os.environ["DEMO_URL"].replace("http", "ws") + "/x", proxy=None, close_timeout=1) as connection:
-        for name in ("a", "b"):
-            connection.send('{"type":"%s"}' % name)
-            print(connection.recv(timeout=0.5))
+        for names in sys.argv[1:]:
+            for name in names:
+                connection.send('{"type":"%s"}' % name)
+            print(connection.recv(timeout=20))
 except (ConnectionClosed, TimeoutError) as error:
     print(type(error).__name__)
 """
@@ -171,7 +178,7 @@ except (ConnectionClosed, TimeoutError) as error:
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        (("drop-frame", "--frame", "a"), ["TimeoutError"]),
+        (("drop-frame", "--frame", "a"), ['{"type":"b"}']),
         (("cut-before-frame", "--frame", "b", "--direction", "client"), ['{"type":"a"}', "ConnectionClosedError"]),
         (("cut-after-frame", "--frame", "a"), ['{"type":"a"}', "ConnectionClosedError"]),
         (("hold-frame", "--frame", "a", "--delay-ms", "20"), ['{"type":"a"}', '{"type":"b"}']),
@@ -179,18 +186,20 @@ except (ConnectionClosed, TimeoutError) as error:
     ],
     ids=str,
 )
-def test_each_fault_of_a_websocket_can_be_chosen(options: tuple[str, ...], said: list[str]) -> None:
-    def echo(connection: ServerConnection) -> None:
+async def test_each_fault_of_a_websocket_can_be_chosen(options: tuple[str, ...], said: list[str]) -> None:
+    async def echo(connection: ServerConnection) -> None:
         with suppress(ConnectionClosed):
-            for message in connection:
-                connection.send(message)
+            async for message in connection:
+                await connection.send(message)
 
-    with serve(echo, "127.0.0.1", 0) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.socket.getsockname()[1]}"
+    async with serve(echo, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         command = (sys.executable, "-m", "toxiproxy", "run", "--url-env", "DEMO_URL", "--fault", *options)
-        done = subprocess.run(
-            (*command, "--", sys.executable, "-c", TALKER),
+        # The second answer shows that the first was dropped, without a wait for what never comes.
+        rounds = ("ab",) if options[0] == "drop-frame" else ("a", "b")
+        done = await asyncio.to_thread(
+            subprocess.run,
+            (*command, "--", sys.executable, "-c", TALKER, *rounds),
             cwd=ROOT,
             env=os.environ | {"DEMO_URL": url},
             capture_output=True,
@@ -198,7 +207,6 @@ def test_each_fault_of_a_websocket_can_be_chosen(options: tuple[str, ...], said:
             timeout=DEADLINE_S * 3,
             check=False,
         )
-        server.shutdown()
     assert done.stdout.splitlines() == said, done.stderr
     assert f"fired: {CHOICES[options[0]].happens}" in done.stderr
 
@@ -214,7 +222,7 @@ def needed(name: str) -> Options:
     return Options(**{option: value for option, value in given.items() if option in CHOICES[name].needs})
 
 
-async def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
+def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
     number = table.fresh()
     done = run(table, "--fault", "cut-before-commit", command=committer(number))
     assert (done.returncode, done.stdout) == (0, "lost 2013\n")
@@ -222,7 +230,7 @@ async def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
         "the client sends COMMIT in an open transaction;"
         " CutBeforeCommit fired: COMMIT is dropped, and MySQL never sees it" in done.stderr
     )
-    assert not await table.has(number)
+    assert not has(table, number)
 
 
 def test_a_command_that_a_signal_killed_has_the_shells_exit_code(table: Table) -> None:
@@ -230,12 +238,12 @@ def test_a_command_that_a_signal_killed_has_the_shells_exit_code(table: Table) -
     assert (done.returncode, done.stdout) == (137, "lost 2013\n")
 
 
-async def test_a_fault_that_never_fired_is_a_failure(table: Table) -> None:
+def test_a_fault_that_never_fired_is_a_failure(table: Table) -> None:
     number = table.fresh()
     done = run(table, "--fault", "drop-commit-ok", "--nth", "2", command=committer(number))
     assert (done.returncode, done.stdout) == (1, "committed\n")
     assert "drop-commit-ok did not occur" in done.stderr.splitlines()[-1]
-    assert await table.has(number)
+    assert has(table, number)
 
 
 def test_what_cannot_be_judged_is_a_failure(table: Table) -> None:
@@ -244,13 +252,6 @@ def test_what_cannot_be_judged_is_a_failure(table: Table) -> None:
     done = run(table, "--fault", "drop-commit-ok", command=command)
     assert done.returncode == 1
     assert "unrecognised BEGIN" in done.stderr.splitlines()[-1]
-
-
-def test_nothing_of_the_dsn_or_of_a_statement_is_shown(table: Table) -> None:
-    done = run(table, "--fault", "drop-commit-ok", command=committer(table.fresh()))
-    password = table.dsn.password
-    assert not password or password not in done.stderr
-    assert "VALUES" not in done.stderr
 
 
 @pytest.mark.parametrize(

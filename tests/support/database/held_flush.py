@@ -17,9 +17,9 @@ import pytest
 from orbit.sandbox import MySQLServer, mysql_server
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.mysqld import MysqldProcess, MysqldProgram
-from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.database.lanes import until
+from tests.support.database import admin
 from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -71,11 +71,9 @@ class HeldFlush:
         """Return as soon as a flush is delayed or a write has failed, so the fault has occurred."""
         await until((self._folder / "held").exists)
 
-    def lock_waits(self) -> int:
+    async def lock_waits(self) -> int:
         """How many transactions wait for a row lock, for example the lock of a row whose COMMIT is delayed."""
-        with admin_cursor(self.server.admin) as cursor:
-            cursor.execute("SELECT COUNT(*) FROM performance_schema.data_lock_waits")
-            ((count,),) = cursor.fetchall()
+        ((count,),) = await admin.sql(self.server.admin, "SELECT COUNT(*) FROM performance_schema.data_lock_waits")
         return int(count)
 
 

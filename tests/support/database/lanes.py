@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
@@ -14,13 +14,16 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
+from tests.support.timeouts import timing_out
 from toxiproxy import MySQLProxy
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from contextlib import AbstractAsyncContextManager
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.limits import Limits
     from orbit.sandbox import MySQLServer
 
 T = TypeVar("T")
@@ -33,6 +36,10 @@ BUMP = Statement("UPDATE t SET v = v + 1 WHERE id = %s", ("id",))
 COUNT = Statement("SELECT COUNT(*) FROM t")
 PATIENCE_S = 15.0
 """How long a test waits for something that must happen. It never takes that long if everything works."""
+PATIENT = LaneTimes(connect_s=18, statement_s=35, commit_s=25, cleanup_s=12, row_lock_s=20, metadata_lock_s=20)
+"""Limits that no healthy step misses. Their lengths differ, so that a test can name the one that it ends."""
+BUDGET_S = 90.0
+"""Longer than each of these limits, which it would otherwise cut short."""
 
 
 def inserting(*ids: str) -> Callable[[Transaction], Awaitable[None]]:
@@ -94,7 +101,7 @@ class LaneBench:
         self.admin = admin
         self._stack = stack
 
-    def lane(self, times: LaneTimes = DEFAULT_TIMES, *, dsn: DSN | None = None) -> Lane:
+    def lane(self, times: LaneTimes = PATIENT, *, dsn: DSN | None = None) -> Lane:
         """A lane on this database, or on another DSN."""
         lane = Lane(dsn or self.dsn, times)
         self._stack.push_async_callback(lane.close)
@@ -144,6 +151,31 @@ def be_patient(lane: Lane) -> None:
     lane._times = lane._dialer._times = DEFAULT_TIMES
 
 
+def stuck(seconds: float) -> AbstractAsyncContextManager[None]:
+    """End the limit of this length as soon as it runs, for an operation that cannot succeed."""
+    now = asyncio.Event()
+    now.set()
+    return timing_out(seconds, after=now)
+
+
+def later(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Put the loop's clock forward for the rest of the test, for code that compares it with a deadline."""
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    monkeypatch.setattr(loop, "time", lambda: clock() + seconds)
+
+
+@contextmanager
+def hurried(limits: Limits, seconds: float) -> Iterator[None]:
+    """Give the transactions that a node begins inside a short budget. Use it only for calls that cannot succeed."""
+    before = limits.transaction_s
+    object.__setattr__(limits, "transaction_s", seconds)
+    try:
+        yield
+    finally:
+        object.__setattr__(limits, "transaction_s", before)
+
+
 async def undone(pool: LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
     """Run `work` in a transaction of a pool and roll it back, for statements that lock or write."""
     async with pool._writers.one(PATIENCE_S) as (lane, left_s):
@@ -169,18 +201,18 @@ async def settled(task: asyncio.Task[T]) -> T:
 @asynccontextmanager
 async def lane_bench(server: MySQLServer) -> AsyncIterator[LaneBench]:
     """Make a database with the table, and drop it at the end."""
-    database = server.create_database("lane")
+    database = await asyncio.to_thread(server.create_database, "lane")
     async with AsyncExitStack() as stack:
-        stack.callback(server.drop_database, database)
-        bench = LaneBench(server.create_account(database, PRIVILEGES), database.admin, stack)
+        stack.push_async_callback(asyncio.to_thread, server.drop_database, database)
+        bench = LaneBench(await asyncio.to_thread(server.create_account, database, PRIVILEGES), database.admin, stack)
         await bench.sql(TABLE)
         yield bench
 
 
 @asynccontextmanager
-async def proxied_lane(bench: LaneBench, times: LaneTimes = DEFAULT_TIMES) -> AsyncIterator[tuple[MySQLProxy, Lane]]:
-    """A fault proxy before the bench's server and a lane through it, for at most PATIENCE_S."""
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy, asyncio.timeout(PATIENCE_S):
+async def proxied_lane(bench: LaneBench, times: LaneTimes = PATIENT) -> AsyncIterator[tuple[MySQLProxy, Lane]]:
+    """A fault proxy before the bench's server and a lane through it."""
+    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
         lane = bench.lane(times, dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
         yield proxy, lane
         await lane.close()

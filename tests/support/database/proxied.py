@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -13,6 +12,7 @@ from pymysql.err import OperationalError
 
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.database import admin
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -50,24 +50,19 @@ class Table:
 
     async def until_thread_ends(self, thread_id: int) -> None:
         """Wait until MySQL has ended a session and rolled back its transaction."""
-        async with asyncio.timeout(DEADLINE_S):
-            while await self.run("SELECT 1 FROM performance_schema.threads WHERE processlist_id = %s", thread_id):
-                await asyncio.sleep(0.01)
+        thread = "SELECT 1 FROM performance_schema.threads WHERE processlist_id = %s"
+        await eventually(lambda: self.run(thread, thread_id), lambda rows: not rows)
 
     async def until_nobody_is_connected(self) -> None:
         """Wait until MySQL has no session that uses this database."""
         others = "SELECT 1 FROM performance_schema.processlist WHERE db = %s AND id <> CONNECTION_ID()"
-        async with asyncio.timeout(DEADLINE_S):
-            while await self.run(others, self.dsn.database):
-                await asyncio.sleep(0.01)
+        await eventually(lambda: self.run(others, self.dsn.database), lambda rows: not rows)
 
     async def until_a_lock_is_waited_for(self) -> None:
         """Wait until some session waits for a row lock of the table."""
         waits = "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l ON"
         waits += " l.engine_lock_id = w.requesting_engine_lock_id WHERE l.object_schema = %s"
-        async with asyncio.timeout(DEADLINE_S):
-            while not await self.run(waits, self.dsn.database):
-                await asyncio.sleep(0.01)
+        await eventually(lambda: self.run(waits, self.dsn.database))
 
     @asynccontextmanager
     async def client(self, port: int, *, client_flag: int = 0) -> AsyncIterator[aiomysql.Connection]:

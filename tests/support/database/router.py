@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions
 from orbit.sandbox.mysql import debian
 from orbit.sandbox.mysql.cache import Cache, cache_root
-from tests.support.database.lanes import until
+from tests.support.processes.waiting import until
 from tests.support.wire.tls import Authority
 
 if TYPE_CHECKING:

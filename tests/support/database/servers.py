@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+import asyncio
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+    from contextlib import AbstractContextManager
+
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import Database, MySQLServer
 
+T = TypeVar("T")
 
 WITHOUT_DOCKER = {"DOCKER_HOST": "unix:///nonexistent/docker.sock"}
 """Environment variables that make the sandbox start MySQL as a process of this machine."""
@@ -33,3 +39,18 @@ def receiver_accounts(server: MySQLServer, database: Database) -> ReceiverDSNs:
         run=server.create_account(database, RECEIVER_RUN_PRIVILEGES),
         admin=database.admin,
     )
+
+
+async def new_receiver(server: MySQLServer) -> ReceiverDSNs:
+    """Make an empty receiver database with its accounts. They end with the server."""
+    return await asyncio.to_thread(lambda: receiver_accounts(server, server.create_database("receiver")))
+
+
+@asynccontextmanager
+async def in_thread(context: AbstractContextManager[T]) -> AsyncIterator[T]:
+    """Enter and leave a context that blocks, without stopping the event loop."""
+    value = await asyncio.to_thread(context.__enter__)
+    try:
+        yield value
+    finally:
+        await asyncio.to_thread(context.__exit__, None, None, None)

@@ -22,7 +22,8 @@ from tests.support.chaos.checker import violations
 from tests.support.chaos.history import History, Told
 from tests.support.chaos.work import persist
 from tests.support.chaos.world import IMPATIENT, NODE
-from tests.support.database.servers import receiver_accounts
+from tests.support.database import admin
+from tests.support.database.servers import new_receiver
 from tests.support.platform.clients import subscribe, task
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
 from tests.support.receiver import business
@@ -97,8 +98,8 @@ class Scene:
 
     async def _open(self) -> None:
         server = self.primary.server
-        database = server.create_database("platform")
-        account = server.create_account(database, PLATFORM_PRIVILEGES)
+        database = await asyncio.to_thread(server.create_database, "platform")
+        account = await asyncio.to_thread(server.create_account, database, PLATFORM_PRIVILEGES)
         self._platform: str = database.name
         await asyncio.to_thread(migrate, account)
         content = await fresh_credentials(account)
@@ -108,11 +109,10 @@ class Scene:
         self._subscription = await subscribe(self._client, event_types=[*RESULTS], attempt_budget=100)
         await self._stack.enter_async_context(self._worker())
 
-        database = server.create_database("receiver")
-        accounts = receiver_accounts(server, database)
-        self._receiver: str = database.name
+        accounts = await new_receiver(server)
+        self._receiver: str = accounts.admin.database
         await init(accounts.init)
-        self.primary.sql(f"USE `{database.name}`", business.TABLE)
+        await admin.sql(accounts.admin, business.TABLE)
         variables = receiver_variables(
             self._folder,
             url=self.node.base_url,
@@ -200,8 +200,8 @@ class Scene:
         receiver = self.primary.control.admin.with_database(self._receiver)
         async with asyncio.timeout(PATIENCE_S):
             while True:
-                sent = look.sent(platform, self._subscription)
-                snapshot = look.snapshot(receiver, platform, self._subscription)
+                sent = await asyncio.to_thread(look.sent, platform, self._subscription)
+                snapshot = await asyncio.to_thread(look.snapshot, receiver, platform, self._subscription)
                 if len(sent) >= len(self._tasks) and snapshot.acknowledged >= sent.keys():
                     break
                 await asyncio.sleep(0.2)
@@ -212,7 +212,7 @@ class Scene:
             sent=sent,
             snapshots=[snapshot],
             told=[Told(line["message"], line["event_id"]) for line in self.receiver.log if "event_id" in line],
-            ended=look.ended(platform, self._credentials.queue_id),
+            ended=await asyncio.to_thread(look.ended, platform, self._credentials.queue_id),
             accepted=frozenset(self._tasks),
         )
 

@@ -42,8 +42,7 @@ async def cut_off(scene: Scene) -> None:
         assert cut is scene.primary
         async with scene.measured("the primary is cut off"):
             await follow(scene)
-        assert cut.state == ("ONLINE", "PRIMARY")
-        assert not cut.read_only
+        assert await asyncio.to_thread(lambda: (cut.state, cut.read_only)) == (("ONLINE", "PRIMARY"), False)
     await asyncio.to_thread(cut.until, "ONLINE", "SECONDARY")
     await scene.flows()
 

@@ -12,16 +12,16 @@ from sqlalchemy.schema import CreateTable
 from orbit.mysql.checks.server import Requirements, judge, read_facts
 from orbit.mysql.checks.tables import TableShape, expected_shape, judge_shape, read_tables
 from orbit.mysql.lane import Lane
-from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.database.lanes import closing
+from orbit.mysql.statement import Statement
+from tests.support.database.admin import sql
+from tests.support.database.lanes import BUDGET_S, PATIENT
+from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from orbit.sandbox import MySQLServer
-    from tests.support.database.servers import ReceiverDSNs
 
-BUDGET_S = 10.0
 SHAPED = Table(
     "shaped",
     MetaData(),
@@ -40,12 +40,20 @@ SHAPED = Table(
 )
 
 
+@pytest.fixture(scope="module")
+def receiver_dsns(mysql: MySQLServer) -> Iterator[ReceiverDSNs]:
+    database = mysql.create_database("receiver")
+    yield receiver_accounts(mysql, database)
+    mysql.drop_database(database)
+
+
 @pytest.fixture
 async def lane(receiver_dsns: ReceiverDSNs) -> AsyncIterator[Lane]:
     """A lane of the account with SELECT, INSERT and UPDATE; the table is there."""
-    async with closing(Lane(receiver_dsns.admin)) as admin:
+    async with Lane(receiver_dsns.admin, PATIENT) as admin:
+        await admin.define(Statement("DROP TABLE IF EXISTS shaped, other"), budget_s=BUDGET_S)
         await admin.define(CreateTable(SHAPED), budget_s=BUDGET_S)
-    async with closing(Lane(receiver_dsns.run)) as made:
+    async with Lane(receiver_dsns.run, PATIENT) as made:
         yield made
 
 
@@ -97,21 +105,22 @@ async def test_a_table_made_from_core_has_the_shape_expected_from_core(lane: Lan
 async def test_a_table_that_was_changed_is_found_out(
     lane: Lane, receiver_dsns: ReceiverDSNs, change: str, problem: str
 ) -> None:
-    await _change(receiver_dsns, change)
+    await sql(receiver_dsns.admin, change)
     found = judge_shape({"shaped": expected_shape(SHAPED)}, await _read(lane))
     assert ([str(one) for one in found.breaking], found.unwelcome, found.harmless) == ([problem], (), ())
 
 
 async def test_a_view_under_a_tables_name_is_called_a_view(lane: Lane, receiver_dsns: ReceiverDSNs) -> None:
-    await _change(receiver_dsns, "RENAME TABLE shaped TO other")
-    await _change(receiver_dsns, "CREATE VIEW shaped AS SELECT * FROM other")
+    await sql(receiver_dsns.admin, "RENAME TABLE shaped TO other")
+    await sql(receiver_dsns.admin, "CREATE VIEW shaped AS SELECT * FROM other")
     (problem,) = judge_shape({"shaped": expected_shape(SHAPED)}, await _read(lane)).breaking
+    await sql(receiver_dsns.admin, "DROP VIEW shaped")
     assert str(problem) == "shaped is a view, needed: a table"
 
 
 async def test_a_foreign_key_is_found_out(lane: Lane, receiver_dsns: ReceiverDSNs) -> None:
-    await _change(receiver_dsns, "CREATE TABLE other (i INT PRIMARY KEY)")
-    await _change(receiver_dsns, "ALTER TABLE shaped ADD CONSTRAINT fk FOREIGN KEY (i) REFERENCES other (i)")
+    await sql(receiver_dsns.admin, "CREATE TABLE other (i INT PRIMARY KEY)")
+    await sql(receiver_dsns.admin, "ALTER TABLE shaped ADD CONSTRAINT fk FOREIGN KEY (i) REFERENCES other (i)")
     found = judge_shape({"shaped": expected_shape(SHAPED)}, await _read(lane))
     assert [str(problem) for problem in found.unwelcome] == ["shaped foreign key is fk, needed: none"]
     assert found.breaking == ()
@@ -139,21 +148,16 @@ async def test_a_foreign_key_is_found_out(lane: Lane, receiver_dsns: ReceiverDSN
 async def test_what_was_added_or_widened_does_no_harm(
     lane: Lane, receiver_dsns: ReceiverDSNs, change: str, name: str
 ) -> None:
-    await _change(receiver_dsns, f"ALTER TABLE shaped {change}")
+    await sql(receiver_dsns.admin, f"ALTER TABLE shaped {change}")
     found = judge_shape({"shaped": expected_shape(SHAPED)}, await _read(lane))
     assert (found.breaking, found.unwelcome) == ((), ())
     assert name in found.harmless
 
 
 async def test_a_trigger_is_seen_by_an_account_that_may_see_triggers(lane: Lane, receiver_dsns: ReceiverDSNs) -> None:
-    await _change(receiver_dsns, "CREATE TRIGGER tr BEFORE INSERT ON shaped FOR EACH ROW SET NEW.i = 1")
+    await sql(receiver_dsns.admin, "CREATE TRIGGER tr BEFORE INSERT ON shaped FOR EACH ROW SET NEW.i = 1")
     # The receiver's own account may not: information_schema hides them. See orbit/mysql/checks/tables.py.
     assert (await _read(lane))["shaped"].triggers == frozenset()
-    async with closing(Lane(receiver_dsns.admin)) as admin:
+    async with Lane(receiver_dsns.admin, PATIENT) as admin:
         found = judge_shape({"shaped": expected_shape(SHAPED)}, await _read(admin))
     assert found.harmless == ("added trigger shaped.tr",)
-
-
-async def _change(receiver_dsns: ReceiverDSNs, ddl: str) -> None:
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute(ddl)

@@ -13,8 +13,8 @@ from tests.support.database.lanes import PATIENCE_S, LaneBench, inserting
 
 @pytest.mark.parametrize("mode", [SSLMode.DISABLED, SSLMode.REQUIRED])
 @pytest.mark.parametrize("plugin", ["caching_sha2_password", "sha256_password"])
-@pytest.mark.parametrize("password", ["pässwort", "密码"])
-async def test_a_password_is_sent_as_utf_8(bench: LaneBench, password: str, plugin: str, mode: SSLMode) -> None:
+async def test_a_password_is_sent_as_utf_8(bench: LaneBench, plugin: str, mode: SSLMode) -> None:
+    password = "pässwort密码"
     await bench.sql(f"ALTER USER %s IDENTIFIED WITH {plugin} BY %s", bench.dsn.user, password)
     dsn = replace(bench.dsn, password=password, ssl=SSLOptions(mode=mode))
     for login in ("full", "cached"):

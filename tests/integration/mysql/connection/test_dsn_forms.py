@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from orbit.mysql.checks.server import read_version
@@ -15,8 +17,8 @@ PASSWORD = "pässwort/密码@#"
 
 
 @pytest.mark.parametrize("network", ["tcp", "unix"])
-async def test_gos_form_with_any_password(mysql, bench, receiver_dsns, network):
-    account = receiver_dsns.run
+async def test_gos_form_with_any_password(mysql, bench, network):
+    account = bench.dsn
 
     def forget_the_login() -> str:
         with server.admin_cursor(mysql.admin) as cursor:
@@ -24,19 +26,19 @@ async def test_gos_form_with_any_password(mysql, bench, receiver_dsns, network):
             cursor.execute("SELECT IF(@@socket LIKE '/%', @@socket, CONCAT(@@datadir, @@socket))")
             return cursor.fetchone()[0]
 
-    path = forget_the_login()
+    path = await asyncio.to_thread(forget_the_login)
     if network == "unix" and not isinstance(mysql.control, MysqldProcess):
         pytest.skip("the server's socket is on another machine or in a container")
     address = path if network == "unix" else "{}:{}".format(*account.hosts[0])
     dsn = DSN.parse(f"{account.user}:{PASSWORD}@{network}({address})/{account.database}?parseTime=true")
-    assert server.read_version(dsn).text == mysql.version
-    forget_the_login()
+    assert (await asyncio.to_thread(server.read_version, dsn)).text == mysql.version
+    await asyncio.to_thread(forget_the_login)
     assert await bench.lane(dsn=dsn).read(read_version, budget_s=10) == mysql.version
 
 
 async def test_a_missing_socket_is_named(bench, tmp_path):
     dsn = DSN.parse(f"mysql://u:p@/d?unix_socket={tmp_path}/none")
     with pytest.raises(CannotConnect, match="/none: "):
-        server.read_version(dsn)
+        await asyncio.to_thread(server.read_version, dsn)
     with pytest.raises(NotCommitted, match="/none: "):
         await bench.lane(dsn=dsn).read(read_version, budget_s=10)

@@ -9,11 +9,11 @@ import pytest
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.database.lanes import closing
+from tests.support.database import admin
+from tests.support.database.lanes import PATIENT
 
 if TYPE_CHECKING:
-    from tests.support.database.servers import ReceiverDSNs
+    from orbit.sandbox import MySQLServer
 
 VALUES: Final = {
     "integers": "SELECT 0, -1, 18446744073709551615, CAST(7 AS SIGNED), TRUE, YEAR('2026-01-01')",
@@ -30,21 +30,19 @@ VALUES: Final = {
 
 
 @pytest.mark.parametrize("text", VALUES.values(), ids=VALUES.keys())
-async def test_rows_have_the_values_and_types_of_the_driver(receiver_dsns: ReceiverDSNs, text: str) -> None:
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute(text)
-        expected = list(cursor.fetchall())
-    async with closing(Lane(receiver_dsns.admin)) as lane:
+async def test_rows_have_the_values_and_types_of_the_driver(mysql: MySQLServer, text: str) -> None:
+    expected = await admin.sql(mysql.admin, text)
+    async with Lane(mysql.admin, PATIENT) as lane:
         for _ in range(2):  # the second time, the descriptions of the columns are known
             found = await lane.read(lambda tx: tx.fetch(Statement(text)), budget_s=10)
             assert found == expected
             assert [[type(one) for one in row] for row in found] == [[type(one) for one in row] for row in expected]
 
 
-async def test_an_error_after_the_first_rows_is_raised(receiver_dsns: ReceiverDSNs) -> None:
+async def test_an_error_after_the_first_rows_is_raised(mysql: MySQLServer) -> None:
     """The server finds the wrong value when it has already sent others."""
     text = "SELECT JSON_EXTRACT(text, '$') FROM (VALUES ROW('1'), ROW('2'), ROW('{')) AS rows_of (text)"
-    async with closing(Lane(receiver_dsns.admin)) as lane:
+    async with Lane(mysql.admin, PATIENT) as lane:
         with pytest.raises(NotCommitted) as caught:
             await lane.read(lambda tx: tx.fetch(Statement(text)), budget_s=10)
         assert caught.value.errno == 3141

@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
 import signal
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from orbit.mysql.checks.server import JUDGED
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.connection.session import settings
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.records.migrate import migrate
 from orbit.server.run.startup import check_server_of
 from tests.integration.examples.test_runner import run
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
-from tests.support.database.lanes import closing
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.lanes import PATIENT, closing
+from tests.support.database.servers import new_receiver
 from tests.support.database.session_variables import HARMLESS, names, worsen
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.receiver.process import (
@@ -56,7 +54,7 @@ def test_no_session_variable_is_said_to_be_two_things() -> None:
 
 
 async def _of_a_lane(dsn: DSN, text: str) -> tuple[Any, ...]:
-    async with closing(Lane(dsn, DEFAULT_TIMES)) as lane:
+    async with closing(Lane(dsn, PATIENT)) as lane:
         row = await lane.read(lambda tx: tx.fetch_one(Statement(text)), budget_s=10)
     assert row is not None
     return row
@@ -69,24 +67,23 @@ def _of_a_blocking_connection(dsn: DSN, text: str) -> tuple[Any, ...]:
     return tuple(row)
 
 
-@pytest.mark.timeout(240)
 async def test_the_worst_defaults_lose_nothing(tmp_path: Path, own_mysql: MySQLServer) -> None:
     """From an empty server to a receiver's view, through every kind of connection that the project opens.
 
     `sql_select_limit=1` alone cost two of three subscriptions all their events.
     """
-    platform, inbox = own_mysql.create_database("platform"), own_mysql.create_database("receiver")
-    dsn = own_mysql.create_account(platform, PLATFORM_PRIVILEGES)
-    accounts = receiver_accounts(own_mysql, inbox)
+    platform = await asyncio.to_thread(own_mysql.create_database, "platform")
+    dsn = await asyncio.to_thread(own_mysql.create_account, platform, PLATFORM_PRIVILEGES)
+    accounts = await new_receiver(own_mysql)
     fixed = [name for name in SET if "timeout" not in name]
     asked = "SELECT " + ", ".join(f"@@SESSION.{name}" for name in fixed)
     before = await _of_a_lane(dsn, asked)
-    worst = worsen(own_mysql.admin)
+    worst = await asyncio.to_thread(worsen, own_mysql.admin)
     assert worst.keys() >= SET.keys()
 
-    assert await _of_a_lane(dsn, asked) == _of_a_blocking_connection(dsn, asked) == before
+    assert await _of_a_lane(dsn, asked) == await asyncio.to_thread(_of_a_blocking_connection, dsn, asked) == before
     await check_server_of(dsn)
-    migrate(dsn)
+    await asyncio.to_thread(migrate, dsn)
     credentials = await fresh_credentials(dsn)
     async with running_node(dsn) as node, Api(node.base_url, credentials) as api:
         subscriptions = [await subscribe(api, event_types=TYPES) for _ in range(3)]

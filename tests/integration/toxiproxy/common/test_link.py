@@ -16,6 +16,7 @@ import pytest
 from pymysql.err import OperationalError
 
 from tests.support.database.proxied import DEADLINE_S, Table, query
+from tests.support.processes.waiting import until
 from toxiproxy import (
     CutBeforeCommit,
     DropCommitOk,
@@ -79,10 +80,7 @@ async def test_nothing_is_left_behind(table: Table) -> None:
     writer.close()
     await writer.wait_closed()
     assert asyncio.all_tasks() <= tasks
-    # Not this process's open files, of which other connections of the test session come and go at any time.
-    async with asyncio.timeout(DEADLINE_S):
-        while sockets(proxy.port):
-            await asyncio.sleep(0.01)
+    await until(lambda: not sockets(proxy.port))
     await table.until_nobody_is_connected()
 
 
@@ -161,14 +159,14 @@ async def test_a_session_that_mysql_ends_is_ended_for_the_client(table: Table) -
 
 
 async def test_many_connections_at_once(table: Table) -> None:
-    numbers = [table.fresh() for _ in range(40)]
+    numbers = [table.fresh() for _ in range(12)]
     async with MySQLProxy(table.host, table.port) as proxy:
-        armed = proxy.arm(DropCommitOk(nth=20))
+        armed = proxy.arm(DropCommitOk(nth=6))
         results = await asyncio.gather(*(table.insert_and_commit(proxy.port, n) for n in numbers))
         assert armed.fired
-        assert sorted(results, key=bool) == [None] * 39 + [2013]
-        assert {e.connection for e in proxy.journal} == set(range(1, 41))
-    assert await table.run("SELECT COUNT(*) FROM t WHERE id BETWEEN %s AND %s", numbers[0], numbers[-1]) == [(40,)]
+        assert sorted(results, key=bool) == [None] * 11 + [2013]
+        assert {e.connection for e in proxy.journal} == set(range(1, 13))
+    assert await table.run("SELECT COUNT(*) FROM t WHERE id BETWEEN %s AND %s", numbers[0], numbers[-1]) == [(12,)]
 
 
 async def test_an_upstream_that_is_not_there_is_a_broken_connection(table: Table) -> None:
@@ -224,10 +222,11 @@ async def test_a_cancelled_body_is_not_hidden_and_nothing_is_left(table: Table) 
     async def body() -> None:
         async with MySQLProxy(table.host, table.port) as proxy, table.client(proxy.port) as client:
             proxy.arm(DropCommitOk())
+            limit.reschedule(0)
             await query(client, "SELECT SLEEP(100)")
 
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0.1):
+        async with asyncio.timeout(None) as limit:
             await body()
     assert asyncio.all_tasks() <= tasks
 

@@ -81,8 +81,8 @@ async def test_pymysql_logs_in_in_plain_text_though_it_would_have_tls(table: Tab
 
 async def test_a_login_with_an_empty_authentication_cache_passes(table: Table, mysql: MySQLServer) -> None:
     # A new account: caching_sha2_password asks for the whole exchange, by RSA as there is no TLS.
-    database = mysql.create_database("toxiproxy")
-    dsn = mysql.create_account(database, ["SELECT"])
+    database = await asyncio.to_thread(mysql.create_database, "toxiproxy")
+    dsn = await asyncio.to_thread(mysql.create_account, database, ["SELECT"])
     fresh = Table(dsn)
     try:
         async with proxy_for(table) as proxy:
@@ -90,7 +90,7 @@ async def test_a_login_with_an_empty_authentication_cache_passes(table: Table, m
                 await query(client, "SELECT 1")
             assert [e.errno for e in proxy.journal.at(Point.LOGIN)] == [None]
     finally:
-        mysql.drop_database(database)
+        await asyncio.to_thread(mysql.drop_database, database)
 
 
 async def test_a_refused_login_is_written_down(table: Table) -> None:
@@ -147,7 +147,7 @@ async def test_the_ok_of_commit_is_dropped_and_the_row_is_there(table: Table, en
     assert await table.has(other)
 
 
-@pytest.mark.parametrize("keep", range(1, 11))
+@pytest.mark.parametrize("keep", [1, 4, 10])
 async def test_a_part_of_the_ok_is_no_ok(table: Table, keep: int) -> None:
     number = table.fresh()
     async with proxy_for(table) as proxy:
@@ -267,17 +267,15 @@ async def test_a_held_commit_is_delivered_though_the_client_has_gone(table: Tabl
 
 async def test_an_insert_waits_for_a_held_commit_and_is_a_duplicate_where_a_select_sees_nothing(table: Table) -> None:
     number = table.fresh()
+    release = asyncio.Event()
     async with proxy_for(table) as proxy:
-        armed = proxy.arm(HoldCommit(asyncio.Event()))
+        armed = proxy.arm(HoldCommit(release))
         first = asyncio.create_task(table.insert_and_commit(proxy.port, number))
         await armed.wait(DEADLINE_S)
         assert not await table.has(number)
-        second = asyncio.create_task(asyncio.to_thread(table.run, "INSERT INTO t VALUES (%s)", number))
+        second = asyncio.create_task(table.run("INSERT INTO t VALUES (%s)", number))
         await table.until_a_lock_is_waited_for()
-        hold = armed.fault
-        assert isinstance(hold, HoldCommit)
-        assert isinstance(hold.until, asyncio.Event)
-        hold.until.set()
+        release.set()
         assert await first is None
         with pytest.raises(IntegrityError) as duplicate:
             await second

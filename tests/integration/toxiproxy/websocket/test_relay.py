@@ -17,6 +17,7 @@ from starlette.routing import Route, WebSocketRoute
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, ConnectionClosedError, InvalidStatus
 
+from tests.support.processes.waiting import until
 from toxiproxy import (
     CutAtFrame,
     DropFrame,
@@ -68,14 +69,14 @@ async def talk(socket: WebSocket) -> None:
 async def upstream() -> AsyncIterator[int]:
     """The port of a server with an HTTP route and a WebSocket."""
     app = Starlette(routes=[Route("/echo", echo, methods=["POST"]), WebSocketRoute("/v1/talk", talk)])
-    server = uvicorn.Server(uvicorn.Config(app, ws="websockets-sansio", log_level="critical", lifespan="off"))
+    server = uvicorn.Server(
+        uvicorn.Config(app, ws="websockets-sansio", log_level="critical", lifespan="off", timeout_keep_alive=60)
+    )
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         port = listener.getsockname()[1]
         serving = asyncio.create_task(server.serve(sockets=[listener]))
-        async with asyncio.timeout(DEADLINE_S):
-            while not server.started:
-                await asyncio.sleep(0.01)
+        await until(lambda: server.started)
         yield port
         server.should_exit = True
         await serving
@@ -97,6 +98,11 @@ async def talking(relay: FrameRelay, **options: Any) -> AsyncIterator[ClientConn
         yield client
 
 
+def http_client(relay: FrameRelay) -> httpx.AsyncClient:
+    # Without TLS, the certificates of the system need not be loaded.
+    return httpx.AsyncClient(base_url=relay.url, verify=False, timeout=DEADLINE_S)
+
+
 async def say(client: ClientConnection, kind: str, message_id: str) -> None:
     await client.send(json.dumps({"type": kind, "message_id": message_id}))
 
@@ -108,7 +114,7 @@ async def hear(client: ClientConnection) -> str:
 
 
 async def test_ordinary_requests_pass_and_keep_their_connection(upstream: int) -> None:
-    async with FrameRelay("127.0.0.1", upstream) as relay, httpx.AsyncClient(base_url=relay.url) as client:
+    async with FrameRelay("127.0.0.1", upstream) as relay, http_client(relay) as client:
         for size in (3, 300_000):
             answer = await client.post("/echo", content=b"x" * size, headers={"Authorization": "Bearer t"})
             assert answer.text == f"/echo Bearer t {size}"
@@ -116,7 +122,7 @@ async def test_ordinary_requests_pass_and_keep_their_connection(upstream: int) -
 
 
 async def test_the_answer_to_one_request_is_lost_although_the_server_has_carried_it_out(upstream: int) -> None:
-    async with FrameRelay("127.0.0.1", upstream) as relay, httpx.AsyncClient(base_url=relay.url) as client:
+    async with FrameRelay("127.0.0.1", upstream) as relay, http_client(relay) as client:
         lost = relay.arm(DropReply("POST", nth=2))
         for _ in range(2):
             # Both on one connection, so that the relay must find where the second request begins.
@@ -299,7 +305,7 @@ async def test_the_end_of_the_server_reaches_the_client(upstream: int) -> None:
 
 
 async def test_a_refused_connect_is_one_connect(upstream: int) -> None:
-    async with FrameRelay("127.0.0.1", upstream) as relay, httpx.AsyncClient(base_url=relay.url) as client:
+    async with FrameRelay("127.0.0.1", upstream) as relay, http_client(relay) as client:
         relay.arm(RefuseConnect())
         with pytest.raises(httpx.TransportError):
             await client.post("/echo")
@@ -311,7 +317,7 @@ async def test_an_upstream_that_is_not_there_is_a_broken_connection() -> None:
         unused.bind(("127.0.0.1", 0))
         async with (
             FrameRelay("127.0.0.1", unused.getsockname()[1]) as relay,
-            httpx.AsyncClient(base_url=relay.url) as client,
+            http_client(relay) as client,
         ):
             with pytest.raises(httpx.TransportError):
                 await client.post("/echo")
