@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,11 +22,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-
-
-@pytest.fixture
-def orbit(tmp_path: Path, node: Node, credentials: dict[str, Any]) -> Shell:
-    return Shell(tmp_path, node.base_url, credentials)
 
 
 @pytest.fixture
@@ -358,9 +354,11 @@ async def test_lines_of_a_pipe_are_submitted_as_they_come(orbit: Shell) -> None:
 
 
 async def test_without_an_answer_the_rest_of_the_lines_is_not_read(tmp_path: Path, credentials: dict[str, Any]) -> None:
-    nobody = Shell(tmp_path, "http://127.0.0.1:1", credentials)
-
-    done = await nobody("task", "submit", "h", "--from", "-", stdin='{"operation_key": "a", "payload": 1}\n')
+    # A port that is bound, but does not listen, refuses every connection.
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nobody = Shell(tmp_path, f"http://127.0.0.1:{closed.getsockname()[1]}", credentials)
+        done = await nobody("task", "submit", "h", "--from", "-", stdin='{"operation_key": "a", "payload": 1}\n')
 
     assert done.code == 1
     assert done.out.startswith("line=1 operation_key=a error=UNAVAILABLE message=")

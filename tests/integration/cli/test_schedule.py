@@ -18,26 +18,19 @@ from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved
 from tests.support.platform.nodes import Node
 from tests.support.processes.shell import DEADLINE_S, Shell
-
-
-@pytest.fixture
-def orbit(tmp_path: Path, node: Node, credentials: dict[str, Any]) -> Shell:
-    return Shell(tmp_path, node.base_url, credentials)
+from tests.support.processes.waiting import eventually
 
 
 @pytest.fixture
 async def client(node: Node, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[OrbitClient]:
     async with OrbitClient(node.base_url, saved(tmp_path / "own.json", credentials)) as one:
         yield one
-        for left in (await one.list_schedules()).schedules:  # other tests share the node
-            await one.delete_schedule(left.name)
 
 
 def examples(language: str) -> str:
     return "".join(re.findall(f"```{language}\n(.*?)```", (ROOT / "docs/schedules.md").read_text(), re.DOTALL))
 
 
-@pytest.mark.long
 async def test_the_commands_of_the_manual(orbit: Shell, client: OrbitClient) -> None:
     said = {}
     for line in examples("sh").splitlines():
@@ -57,8 +50,8 @@ async def test_the_programs_of_the_manual(client: OrbitClient) -> None:
     await eval(code, {"client": client, "runner": runner})
     async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
         working = group.create_task(runner.run(client))
-        while not (task_id := (await client.get_schedule("heartbeat")).last_task_id):
-            await asyncio.sleep(0.05)
+        schedule = await eventually(lambda: client.get_schedule("heartbeat"), lambda one: one.last_task_id)
+        task_id = schedule.last_task_id
         result = await client.task(task_id).result()
         working.cancel()
     assert result["schedule"] == "heartbeat"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -19,11 +19,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.support.platform.nodes import Api, Node
-
-
-@pytest.fixture
-def orbit(tmp_path: Path, node: Node, credentials: dict[str, Any]) -> Shell:
-    return Shell(tmp_path, node.base_url, credentials)
 
 
 @pytest.fixture
