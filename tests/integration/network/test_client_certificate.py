@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from contextlib import asynccontextmanager
@@ -25,7 +26,7 @@ from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.wire.tls import Authority, tls_front
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from orbit.mysql.transaction import Transaction
     from tests.support.platform.nodes import Node
@@ -46,9 +47,9 @@ async def _user(dsn: DSN) -> str:
         await lane.close()
 
 
-async def test_mysql_gets_the_certificate_that_an_account_requires(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
-    certificate, key = authority.issue("receiver")
+@pytest.fixture
+def plain(authority: Authority) -> Iterator[str]:
+    """The DSN of an account that requires a certificate, without one."""
     # As a process of this machine, because the server must read the files.
     with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server:
         with admin_cursor(server.admin) as cursor:
@@ -63,22 +64,26 @@ async def test_mysql_gets_the_certificate_that_an_account_requires(tmp_path: Pat
                 cursor.execute(f"SET GLOBAL ssl_{setting} = 'test-{setting}.pem'")
             cursor.execute("ALTER INSTANCE RELOAD TLS")
             cursor.execute("CREATE USER shown IDENTIFIED BY 'secret' REQUIRE X509")
-        plain = f"mysql://shown:secret@localhost:{server.admin.hosts[0][1]}/?ssl_ca={authority.certificate}"
-        dsn = DSN.parse(f"{plain}&ssl_cert={certificate}&ssl_key={key}", require_database=False)
+        yield f"mysql://shown:secret@localhost:{server.admin.hosts[0][1]}/?ssl_ca={authority.certificate}"
 
-        assert await _user(dsn) == "shown@%"
-        assert DSN.parse(dsn.render(), require_database=False) == dsn
-        connect_blocking(dsn, autocommit=True, row_lock_s=1, metadata_lock_s=1).close()
 
-        with pytest.raises(NotCommitted) as refused:
-            await _user(DSN.parse(plain, require_database=False))
-        assert refused.value.errno == 1045
-        assert "or the account requires ssl_cert" in str(refused.value.reason)
-        key.chmod(0o644)
-        with pytest.raises(NotCommitted) as refused:
-            await _user(dsn)
-        assert refused.value.kind is Kind.CONFIGURATION
-        assert str(refused.value.reason).startswith(f"ssl_key: {key}: is accessible to others than its owner")
+async def test_mysql_gets_the_certificate_that_an_account_requires(plain: str, authority: Authority) -> None:
+    certificate, key = authority.issue("receiver")
+    dsn = DSN.parse(f"{plain}&ssl_cert={certificate}&ssl_key={key}", require_database=False)
+
+    assert await _user(dsn) == "shown@%"
+    assert DSN.parse(dsn.render(), require_database=False) == dsn
+    await asyncio.to_thread(lambda: connect_blocking(dsn, autocommit=True, row_lock_s=1, metadata_lock_s=1).close())
+
+    with pytest.raises(NotCommitted) as refused:
+        await _user(DSN.parse(plain, require_database=False))
+    assert refused.value.errno == 1045
+    assert "or the account requires ssl_cert" in str(refused.value.reason)
+    key.chmod(0o644)
+    with pytest.raises(NotCommitted) as refused:
+        await _user(dsn)
+    assert refused.value.kind is Kind.CONFIGURATION
+    assert str(refused.value.reason).startswith(f"ssl_key: {key}: is accessible to others than its owner")
 
 
 @pytest.fixture

@@ -42,5 +42,6 @@ async def test_mysql_tries_the_second_address(bench: LaneBench, monkeypatch: pyt
     named = bench.dsn.with_host("localhost", port)
     with dark_first(monkeypatch, port, dark_port=0):
         assert await bench.lane(dsn=named).read(lambda transaction: transaction.fetch(COUNT), budget_s=5) == [(0,)]
-        with connect_blocking(named, autocommit=True, row_lock_s=1, metadata_lock_s=1) as connection:
-            assert connection.open
+        connection = await asyncio.to_thread(connect_blocking, named, autocommit=True, row_lock_s=1, metadata_lock_s=1)
+        assert connection.open
+        await asyncio.to_thread(connection.close)

@@ -7,7 +7,7 @@ import socket
 import ssl
 import struct
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -27,7 +27,7 @@ from tests.support.wire.fake_workers import CAPABILITY
 from tests.support.wire.tls import Authority
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
     from pathlib import Path
 
     from click import Command
@@ -44,8 +44,16 @@ GREETING = (
 )
 
 
-@contextmanager
-def _server(context: ssl.SSLContext, *, mysql: bool) -> Iterator[int]:
+@pytest.fixture
+def closed_port() -> Iterator[int]:
+    """A port on which nobody listens. It is bound, so that no other test can get it."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield bound.getsockname()[1]
+
+
+@asynccontextmanager
+async def _server(context: ssl.SSLContext, *, mysql: bool) -> AsyncIterator[int]:
     """A server that does nothing after the TLS handshake."""
 
     def serve() -> None:
@@ -73,7 +81,7 @@ def _server(context: ssl.SSLContext, *, mysql: bool) -> Iterator[int]:
             yield listener.getsockname()[1]
         finally:
             listener.shutdown(socket.SHUT_RDWR)
-            thread.join()
+            await asyncio.to_thread(thread.join)
 
 
 async def _orbits_words(host: str, port: int) -> str:
@@ -156,9 +164,9 @@ async def test_a_refused_certificate_is_explained(
     authority = Authority(tmp_path, days=days)
     if trusted:
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate))
-    with _server(authority.server, mysql=False) as port:
+    async with _server(authority.server, mysql=False) as port:
         assert await _orbits_words(host, port) == f"cannot connect to {host}:{port}: {words}; {to_orbit}"
-    with _server(authority.server, mysql=True) as port:
+    async with _server(authority.server, mysql=True) as port:
         message = await _mysqls_words(host, port, kind=Kind.CONFIGURATION)
         assert message == f"cannot connect to {host}:{port}: {words}; {to_mysql}"
 
@@ -168,10 +176,12 @@ async def test_a_server_that_wants_a_certificate_is_explained(tmp_path: Path, mo
     authority.ask_clients()
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate))
     credentials = Credentials(queue_id="a" * 32, token=Secret(TOKEN))
-    with _server(authority.server, mysql=False) as port:
-        async with OrbitClient(f"https://localhost:{port}", credentials) as client:
-            with pytest.raises(TransportError) as caught:
-                await client.get_task("b" * 32)
+    async with (
+        _server(authority.server, mysql=False) as port,
+        OrbitClient(f"https://localhost:{port}", credentials) as client,
+    ):
+        with pytest.raises(TransportError) as caught:
+            await client.get_task("b" * 32)
     assert not caught.value.outcome_unknown
     assert caught.value.reason == (
         f"cannot connect to localhost:{port}: the server refuses this program's certificate, or wants one;"
@@ -179,13 +189,13 @@ async def test_a_server_that_wants_a_certificate_is_explained(tmp_path: Path, mo
     )
 
 
-async def test_a_closed_port_and_an_unknown_name_are_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-    tried = f"cannot connect to localhost:{port}: connection refused; "
-    assert await _orbits_words("localhost", port) == tried + "check the URL of Orbit, and that it is running"
+async def test_a_closed_port_and_an_unknown_name_are_explained(
+    closed_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tried = f"cannot connect to localhost:{closed_port}: connection refused; "
+    assert await _orbits_words("localhost", closed_port) == tried + "check the URL of Orbit, and that it is running"
     assert (
-        await _mysqls_words("localhost", port, errno=2003, kind=Kind.RECONNECT)
+        await _mysqls_words("localhost", closed_port, errno=2003, kind=Kind.RECONNECT)
         == tried + "check host and port in the DSN, and that MySQL is running"
     )
 
@@ -238,15 +248,17 @@ def test_a_command_ends_with_2_for_such_a_file(tmp_path: Path, command: Command,
         (orbit, ["task", "list"], "; nothing was sent"),
     ],
 )
-def test_a_command_says_where_it_tried_to_connect(command: Command, arguments: list[str], side: str) -> None:
+def test_a_command_says_where_it_tried_to_connect(
+    command: Command, arguments: list[str], side: str, closed_port: int
+) -> None:
     settings = {
-        "ORBIT_URL": "http://localhost:1",
+        "ORBIT_URL": f"http://localhost:{closed_port}",
         "ORBIT_TOKEN": TOKEN,
         "ORBIT_QUEUE_ID": "a" * 32,
-        "ORBIT_RECEIVER_DSN": "mysql://u:p@localhost:1/d",
-        "ORBIT_MYSQL_DSN": "mysql://u:p@localhost:1/d",
+        "ORBIT_RECEIVER_DSN": f"mysql://u:p@localhost:{closed_port}/d",
+        "ORBIT_MYSQL_DSN": f"mysql://u:p@localhost:{closed_port}/d",
     }
     result = CliRunner().invoke(command, arguments, env=settings)
     assert result.exit_code == 1
-    assert result.stderr.startswith("error: cannot connect to localhost:1: connection refused; check ")
+    assert result.stderr.startswith(f"error: cannot connect to localhost:{closed_port}: connection refused; check ")
     assert result.stderr.endswith(f"is running{side}\n")

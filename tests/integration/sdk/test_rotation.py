@@ -14,6 +14,7 @@ from orbit.sdk import Credentials, HTTPError, OrbitClient
 from orbit.server.services.credentials import rotate
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import until
 from tests.support.sdk.consuming import Script, consuming
 from tests.support.sdk.consuming import counted as deliveries
 from tests.support.sdk.runners import counted as attempts
@@ -59,7 +60,7 @@ async def test_everything_goes_on_after_the_credentials_file_was_replaced_and_th
             consuming(consumer, subscription, script, alone=False) as events,
         ):
             await attempts(runner, lambda counts: counts.calling == 1)
-            await script.until(lambda: events.connected)
+            await until(lambda: events.connected)
             token = Secret.new()
             rotated = await node.platform.pool.run(
                 lambda tx: rotate(tx, credentials["credential_id"], token, keep=None), budget_s=10

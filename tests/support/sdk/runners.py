@@ -10,11 +10,14 @@ from typing import Any
 
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
 from orbit.sdk import OrbitClient, RunnerCounts, WorkerRunner
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.testing import FakePlatform
 
 WAIT_S = 25.0
+AMPLE = Limits(task_lease_s=300.0, local_margin_s=100.0, heartbeat_s=3_600.0)
+"""For tests that use `let_pass`. A lease is renewed after 67 s, and a handler is stopped 100 s before its end."""
 ENDED = frozenset({TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, TaskState.NEEDS_REVIEW})
 
 
@@ -43,9 +46,11 @@ async def running(
 
 
 @asynccontextmanager
-async def at_work(runner: WorkerRunner, *, limits: Limits | None = None, **options: Any) -> AsyncIterator[FakePlatform]:
+async def at_work(
+    runner: WorkerRunner, *, limits: Limits | None = None, clock: Callable[[], float] = lease_clock.now, **options: Any
+) -> AsyncIterator[FakePlatform]:
     """Run a platform in memory and the runner that works for it."""
-    async with FakePlatform(limits=limits) as platform, platform.client() as client:
+    async with FakePlatform(limits=limits, clock=clock) as platform, platform.client() as client:
         async with running(runner, client, **options):
             yield platform
         for connection in platform.connections:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
@@ -48,7 +48,7 @@ async def at_work(
         yield orbit, connection
 
 
-async def failure(call: Coroutine[Any, Any, Any], kind: type[E]) -> E:
+async def failure(call: Awaitable[Any], kind: type[E]) -> E:
     """Await a call that fails. Return the error, which must have exactly this class."""
     with pytest.raises(kind) as caught:
         await asyncio.wait_for(call, WAIT_S)

@@ -145,6 +145,7 @@ class _Connection(FakeConnection):
         super().__init__(orbit, socket, number)
         self.orbit = orbit
         self.capacity = 0
+        self.consumer_id: str | None = None
         self.outstanding: set[str] = set()
 
     def push(self, delivery: Delivery) -> None:
@@ -176,6 +177,11 @@ class _Connection(FakeConnection):
 
     def carry_out(self, kind: str, message_id: str, body: Any) -> bytes:
         if kind == "consumer.hello":
+            self.consumer_id = body.consumer_id
+            # The consumer has left its earlier connections, also if their end has not been noticed here yet.
+            for connection in self.orbit.connections:
+                if connection.consumer_id == self.consumer_id:
+                    connection.capacity = 0
             return self.session.welcome(new_id(), message_id, self._welcome(None))
         if kind == "consumer.capacity":
             self.capacity = body.capacity

@@ -40,9 +40,8 @@ async def heard(end: socket.socket) -> str:
 async def test_a_node(manager: socket.socket, platform_dsn: DSN) -> None:
     async with NodeProcess(platform_dsn) as node:
         assert await heard(manager) == "READY=1"
-        node.send(signal.SIGTERM)
-        assert await heard(manager) == "STOPPING=1"
         assert await node.stop() == 0
+        assert await heard(manager) == "STOPPING=1"
 
 
 async def test_a_receiver(

@@ -12,6 +12,7 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import Delivery, EventConsumer, InvalidConfiguration, InvalidDelivery, WrongQueue
 from orbit.sdk.events import consumer as consumer_module
 from tests.support.sdk.consuming import Script, consuming, counted
+from tests.support.suspension import let_pass
 from tests.support.wire.fake_orbit import Drop, FakeOrbit
 
 
@@ -181,19 +182,19 @@ async def test_what_on_invalid_raises_does_not_stop_the_consumer() -> None:
         assert [one.delivery_id for one in script.invalid] == [bad.delivery_id]
 
 
-async def test_a_delivery_that_waited_too_long_is_given_back_unstarted() -> None:
+async def test_a_delivery_that_waited_too_long_is_given_back_unstarted(monkeypatch: pytest.MonkeyPatch) -> None:
     async with FakeOrbit() as orbit:
         gate = asyncio.Event()
         script = Script(lambda _: _wait(gate))
         async with consuming(orbit.client(), orbit.subscription_id, script, concurrency=1, prefetch=1) as consumer:
-            running = orbit.emit(lease_s=30.0)
-            waiting = orbit.emit(lease_s=1.0)
-            await orbit.until(lambda: len(orbit.saw("event.release")) == 1, "its lease got too short, nobody looked")
+            running, waiting = orbit.emit(), orbit.emit()
+            await counted(consumer, lambda counts: counts.waiting == 1)
+            await let_pass(monkeypatch, 25)
+            assert consumer.counts.released == 1
+            await orbit.until(lambda: len(orbit.saw("event.release")) == 1)
             [released] = orbit.saw("event.release")[0].deliveries
             assert (released.proof.delivery_id, released.started) == (waiting.delivery_id, False)
-            assert consumer.counts.released >= 1
             assert [call.delivery_id for call in script.calls] == [running.delivery_id]
-            waiting.lease_s = 30.0
             gate.set()
             await orbit.until(lambda: waiting.state == "ACKED")
         assert waiting.attempts == 1

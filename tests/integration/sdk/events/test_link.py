@@ -14,11 +14,13 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import EventConsumer, HTTPError, OrbitError, ProtocolMismatch, SessionRefused
 from orbit.sdk.session.supervise import Timing
 from tests.support.sdk.consuming import Script, consuming, counted, leftovers
+from tests.support.timeouts import time_out
 from tests.support.wire.bad_frames import BAD_FRAMES, Wire, in_parts_with_a_ping
 from tests.support.wire.fake_orbit import FakeOrbit, Ignore, Refuse, Say
 from tests.support.wire.fake_peer import page_answer
 
 WAIT_S = 20.0
+PATIENT = Limits(control_s=3600.0)
 
 
 async def _refused(orbit: FakeOrbit) -> OrbitError:
@@ -299,23 +301,15 @@ async def test_members_a_newer_server_adds_are_ignored_and_kept_in_the_event() -
         assert '"colour":"green"' in script.calls[0].event.text
 
 
-async def test_a_link_that_goes_silent_is_given_up_after_the_control_time() -> None:
-    limits = Limits(heartbeat_s=0.1, control_s=0.3)
-    async with (
-        FakeOrbit(limits=limits) as orbit,
-        consuming(orbit.client(), orbit.subscription_id, Script()) as consumer,
-    ):
-        orbit.misbehave("consumer.capacity", Ignore())
-        await counted(consumer, lambda counts: counts.reconnects == 1)
-        delivery = orbit.emit()
-        await orbit.until(lambda: delivery.state == "ACKED")
-
-
-async def test_a_welcome_that_never_comes_is_given_up_after_the_control_time() -> None:
-    async with FakeOrbit(limits=Limits(control_s=0.2)) as orbit:
-        orbit.misbehave("consumer.hello", Ignore())
+@pytest.mark.parametrize("unanswered", ["consumer.hello", "consumer.capacity"])
+async def test_a_link_that_goes_silent_is_given_up_after_the_control_time(unanswered: str) -> None:
+    async with FakeOrbit(limits=PATIENT) as orbit:
+        orbit.misbehave(unanswered, Ignore())
         async with consuming(orbit.client(), orbit.subscription_id, Script()):
-            await orbit.until(lambda: orbit.saw("consumer.capacity") != [])
+            await orbit.until(lambda: orbit.saw(unanswered) != [])
+            await time_out(PATIENT.control_s)
+            delivery = orbit.emit()
+            await orbit.until(lambda: delivery.state == "ACKED")
         assert orbit.dials == 2
 
 

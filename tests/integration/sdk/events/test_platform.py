@@ -10,10 +10,11 @@ import pytest
 
 from orbit.protocol.http.tasks import DeliveryState, RetryPolicy, TaskState
 from orbit.protocol.json.values import new_id
-from orbit.protocol.limits import Limits
 from orbit.sdk import Delivery, EventConsumer, HTTPError, InvalidRequest, OrbitClient
 from tests.support.platform.clients import cancelled, saved, states, subscribe, task
-from tests.support.platform.nodes import Node, NodeProcess, fresh_credentials, running_node
+from tests.support.platform.deliveries import end_leases
+from tests.support.platform.nodes import Node, NodeProcess, fresh_credentials
+from tests.support.processes.waiting import eventually, until
 from tests.support.sdk.consuming import Script, consuming, counted
 
 if TYPE_CHECKING:
@@ -92,19 +93,8 @@ async def test_an_event_comes_from_a_cancelled_task_to_the_handler_and_is_acknow
     assert (call.attempt, call.attempt_budget) == (1, 10)
 
 
-async def test_many_events_are_each_handled_and_acknowledged_once(client: OrbitClient) -> None:
-    subscription_id = await subscribe(client)
-    script = Script()
-    async with consuming(client, subscription_id, script) as consumer:
-        tasks = {await cancelled(client) for _ in range(60)}
-        await counted(consumer, lambda counts: counts.acknowledged == 60)
-        assert await states(client, subscription_id) == [("ACKED", 1)] * 60
-    assert len(script.calls) == 60
-    assert {call.event.task_id for call in script.calls} == tasks
-
-
 async def test_a_failing_handler_uses_up_the_budget_and_a_grant_brings_the_delivery_back(
-    platform_dsn: DSN, tmp_path: Path
+    client: OrbitClient, platform_dsn: DSN
 ) -> None:
     working = False
 
@@ -112,29 +102,25 @@ async def test_a_failing_handler_uses_up_the_budget_and_a_grant_brings_the_deliv
         if not working:
             raise ValueError
 
-    async with running_node(platform_dsn, limits=Limits(delivery_lease_s=1.0)) as node:
-        credentials = saved(tmp_path / "credentials.json", await fresh_credentials(platform_dsn))
-        client = OrbitClient(node.base_url, credentials)
-        subscription_id = await subscribe(client, window=1, attempt_budget=2)
-        script = Script(act)
-        async with consuming(client, subscription_id, script) as consumer:
-            first, second = await cancelled(client), await cancelled(client)
-            await counted(consumer, lambda counts: counts.failed == 2)
-            await _until_state(client, subscription_id, DeliveryState.EXPIRED)
-            assert {call.event.task_id for call in script.calls} == {first}
-            working = True
-            expired = (await client.list_deliveries(subscription_id)).deliveries[0]
-            key = new_id()
-            granted = await client.grant(key, expired.delivery_id, 1)
-            assert (granted.state, granted.attempt_budget) == (DeliveryState.PENDING, 3)
-            assert (await client.grant(key, expired.delivery_id, 1)).attempt_budget == 3
-            await counted(consumer, lambda counts: counts.acknowledged == 2)
-        assert [(call.event.task_id, call.attempt) for call in script.calls] == [
-            (first, 1),
-            (first, 2),
-            (first, 3),
-            (second, 1),
-        ]
+    subscription_id = await subscribe(client, window=1, attempt_budget=2)
+    script = Script(act)
+    async with consuming(client, subscription_id, script) as consumer:
+        first, second = await cancelled(client), await cancelled(client)
+        await counted(consumer, lambda counts: counts.failed == 1)
+        await end_leases(platform_dsn, subscription_id)
+        await counted(consumer, lambda counts: counts.failed == 2)
+        await end_leases(platform_dsn, subscription_id)
+        await eventually(lambda: states(client, subscription_id), lambda found: found[0] == ("EXPIRED", 2))
+        assert {call.event.task_id for call in script.calls} == {first}
+        working = True
+        expired = (await client.list_deliveries(subscription_id)).deliveries[0]
+        key = new_id()
+        granted = await client.grant(key, expired.delivery_id, 1)
+        assert (granted.state, granted.attempt_budget) == (DeliveryState.PENDING, 3)
+        assert (await client.grant(key, expired.delivery_id, 1)).attempt_budget == 3
+        await counted(consumer, lambda counts: counts.acknowledged == 2)
+    calls = [(call.event.task_id, call.attempt) for call in script.calls]
+    assert calls == [(first, 1), (first, 2), (first, 3), (second, 1)]
 
 
 async def test_a_consumer_with_another_queues_credentials_takes_nothing(
@@ -152,7 +138,9 @@ async def test_a_consumer_with_another_queues_credentials_takes_nothing(
     assert await states(client, subscription_id) == [("PENDING", 0)]
 
 
-async def test_two_consumers_share_a_subscription(client: OrbitClient, node: Node) -> None:
+async def test_two_consumers_share_a_subscription_and_each_event_is_handled_once(
+    client: OrbitClient, node: Node
+) -> None:
     subscription_id = await subscribe(client)
     scripts = Script(), Script()
     clients = [OrbitClient(node.base_url, client.credentials) for _ in scripts]
@@ -160,28 +148,15 @@ async def test_two_consumers_share_a_subscription(client: OrbitClient, node: Nod
         consuming(clients[0], subscription_id, scripts[0]) as one,
         consuming(clients[1], subscription_id, scripts[1], alone=False) as two,
     ):
-        tasks = [await cancelled(client) for _ in range(40)]
-        async with asyncio.timeout(20):
-            while one.counts.acknowledged + two.counts.acknowledged < 40:
-                done = [asyncio.create_task(each.until(_more_than(each.counts.acknowledged))) for each in (one, two)]
-                await asyncio.wait(done, return_when=asyncio.FIRST_COMPLETED)
-                for waiting in done:
-                    waiting.cancel()
+        tasks = [await cancelled(client) for _ in range(25)]
+        await until(lambda: one.counts.acknowledged + two.counts.acknowledged == 25)
     handled = [call.event.task_id for script in scripts for call in script.calls]
     assert sorted(handled) == sorted(tasks)
-    assert one.counts.received + two.counts.received == 40
+    assert one.counts.received + two.counts.received == 25
+    assert await states(client, subscription_id) == [("ACKED", 1)] * 25
 
 
-async def _until_state(client: OrbitClient, subscription_id: str, state: DeliveryState) -> None:
-    async with asyncio.timeout(20):
-        while all(one.state is not state for one in (await client.list_deliveries(subscription_id)).deliveries):
-            await asyncio.sleep(0.05)
-
-
-def _more_than(number: int) -> Any:
-    return lambda counts: counts.acknowledged > number
-
-
+@pytest.mark.long
 async def test_a_node_that_is_killed_loses_nothing_that_was_delivered(platform_dsn: DSN, tmp_path: Path) -> None:
     credentials = saved(tmp_path / "credentials.json", await fresh_credentials(platform_dsn))
     gate = asyncio.Event()

@@ -12,6 +12,7 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import Delivery, EventConsumer, SessionRefused
 from orbit.sdk.events.consumer import DEFECTS_MAX
 from tests.support.sdk.consuming import Script, consuming, counted
+from tests.support.timeouts import time_out
 from tests.support.wire.fake_orbit import Cut, Drop, FakeOrbit, Hold, Ignore, Refuse
 
 
@@ -33,11 +34,13 @@ async def test_an_ack_whose_answer_is_lost_is_reported_again_with_the_same_proof
 
 
 async def test_no_answer_within_the_control_time_ends_the_connection_and_the_ack_is_reported_again() -> None:
-    async with FakeOrbit(limits=Limits(control_s=0.2)) as orbit:
+    async with FakeOrbit(limits=Limits(control_s=3600.0)) as orbit:
         script = Script()
         async with consuming(orbit.client(), orbit.subscription_id, script) as consumer:
             orbit.misbehave("event.ack", Drop())
             delivery = orbit.emit()
+            await orbit.until(lambda: delivery.state == "ACKED")
+            await time_out(orbit.limits.control_s)
             await counted(consumer, lambda counts: counts.acknowledged == 1)
         first, second = orbit.saw("event.ack")
         assert first == second

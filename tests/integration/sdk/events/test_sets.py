@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
 from orbit.sdk.events.handling import SetHandler
+from tests.support.database.admin import sql
 from tests.support.receiver.process import cancelled_task, deliveries, subscribe
 
 
@@ -19,18 +19,17 @@ async def consuming(node, credentials, subscription, handler):
         await consumer.stop(5)
 
 
-def add_result(dsn, tasks, result):
-    with admin_cursor(dsn) as cursor:
-        cursor.execute(
-            "UPDATE events SET event = INSERT(event, 2, 0, %s) WHERE task_id IN %s", (f'"result":{result},', tasks)
-        )
+async def add_result(dsn, tasks, result):
+    await sql(
+        dsn, "UPDATE events SET event = INSERT(event, 2, 0, %s) WHERE task_id IN %s", f'"result":{result},', tasks
+    )
 
 
 async def test_only_the_members_that_the_handler_has_ended_well_are_acknowledged(node, credentials, api, platform_dsn):
     subscription = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(6)]
-    add_result(platform_dsn, tasks[:1], "[" * 28 + "]" * 28)
-    add_result(platform_dsn, tasks[5:], "null")
+    await add_result(platform_dsn, tasks[:1], "[" * 28 + "]" * 28)
+    await add_result(platform_dsn, tasks[5:], "null")
     sizes = []
 
     async def handle(several, end):
@@ -49,7 +48,7 @@ async def test_only_the_members_that_the_handler_has_ended_well_are_acknowledged
 async def test_a_damaged_text_does_not_harm_its_set(node, credentials, api, platform_dsn):
     subscription = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(3)]
-    add_result(platform_dsn, tasks[1:2], "[")
+    await add_result(platform_dsn, tasks[1:2], "[")
     seen = []
 
     async def handle(delivery):
@@ -62,7 +61,7 @@ async def test_a_damaged_text_does_not_harm_its_set(node, credentials, api, plat
 
 async def test_large_results_come_as_frames_and_the_consumers_bytes_allow(node, credentials, api, platform_dsn):
     subscription = await subscribe(api)
-    add_result(platform_dsn, [await cancelled_task(api) for _ in range(14)], '"' + "界" * 70_000 + '"')
+    await add_result(platform_dsn, [await cancelled_task(api) for _ in range(14)], '"' + "界" * 70_000 + '"')
     sizes, go_on = [], asyncio.Event()
 
     async def handle(several, end):

@@ -9,9 +9,21 @@ import pytest
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import Delivery, EventConsumer, HTTPError, Unavailable
 from tests.support.sdk.consuming import Script, at_once, consuming, counted, leftovers, whole
+from tests.support.suspension import let_pass
 from tests.support.wire.fake_orbit import FakeOrbit, Hold, Ignore
 
 WAIT_S = 20.0
+
+
+async def drain_until_handlers_are_cancelled(consumer: EventConsumer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stop the consumer, and skip the part of the drain that is for its handlers."""
+    monkeypatch.setattr("orbit.sdk.events.consumer.VERDICTS_RESERVE_S", 10.0)
+    stopping = asyncio.create_task(consumer.stop(50.0))
+    await let_pass(monkeypatch, 30)
+    assert consumer.counts.running == 1
+    await let_pass(monkeypatch, 10)
+    assert consumer.counts.running == 0
+    await asyncio.wait_for(stopping, WAIT_S)
 
 
 async def test_pausing_gives_back_what_waits_and_lets_the_running_go_on() -> None:
@@ -151,16 +163,17 @@ async def test_stop_acknowledges_what_finishes_and_gives_back_what_has_not_start
         assert leftovers() == []
 
 
-async def test_handlers_still_running_at_the_end_of_the_drain_are_cancelled_and_not_acknowledged() -> None:
+async def test_handlers_still_running_at_the_end_of_the_drain_are_cancelled_and_not_acknowledged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with FakeOrbit() as orbit:
-        gate = asyncio.Event()
-        script = Script(lambda delivery: _wait(gate) if delivery.attempt == 1 else _wait(asyncio.Event()))
+        script = Script(lambda _: _wait(asyncio.Event()))
         async with orbit.client() as client:
             consumer = EventConsumer(client, orbit.subscription_id, script, concurrency=2)
             running = asyncio.create_task(consumer.run())
             slow = orbit.emit()
             await script.until(lambda: len(script.calls) == 1)
-            await asyncio.wait_for(consumer.stop(0.5), WAIT_S)
+            await drain_until_handlers_are_cancelled(consumer, monkeypatch)
             await asyncio.wait_for(running, WAIT_S)
         assert script.cancelled == [slow.delivery_id]
         assert slow.state == "LEASED"
@@ -170,7 +183,7 @@ async def test_handlers_still_running_at_the_end_of_the_drain_are_cancelled_and_
         assert leftovers() == []
 
 
-async def test_a_handler_that_finishes_while_it_is_cancelled_is_acknowledged() -> None:
+async def test_a_handler_that_finishes_while_it_is_cancelled_is_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
     async def finish_anyway(_: Delivery) -> None:
         try:
             await asyncio.Event().wait()
@@ -184,13 +197,14 @@ async def test_a_handler_that_finishes_while_it_is_cancelled_is_acknowledged() -
             running = asyncio.create_task(consumer.run())
             delivery = orbit.emit()
             await script.until(lambda: len(script.calls) == 1)
-            await asyncio.wait_for(consumer.stop(1.0), WAIT_S)
+            await drain_until_handlers_are_cancelled(consumer, monkeypatch)
             await asyncio.wait_for(running, WAIT_S)
         assert delivery.state == "ACKED"
         assert consumer.counts.acknowledged == 1
 
 
-async def test_a_handler_that_swallows_cancellation_does_not_hold_the_consumer() -> None:
+async def test_a_handler_that_swallows_cancellation_does_not_hold_the_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit.sdk.events.handling.CANCEL_S", 0.01)
     release = asyncio.Event()
 
     async def deaf(_: Delivery) -> None:

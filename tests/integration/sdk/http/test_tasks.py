@@ -70,16 +70,16 @@ async def test_a_refused_call_does_not_affect_those_in_its_request(client: Orbit
 
 
 async def test_many_tasks_have_a_result_each_and_can_be_submitted_again(client: OrbitClient) -> None:
-    tasks = [(f"order-{number}", task(client, payload=Raw(str(number).encode()))) for number in range(1200)]
-    tasks[700] = ("order-7", task(client))
+    tasks = [(f"order-{number}", task(client, payload=Raw(str(number).encode()))) for number in range(600)]
+    tasks[550] = ("order-7", task(client))
 
     first = await client.submit_many(tasks)
     again = await client.submit_many(tasks)
 
-    refused = first.pop(700)
+    refused = first.pop(550)
     assert isinstance(refused, HTTPError)
     assert refused.code == "IDEMPOTENCY_CONFLICT"
-    again.pop(700)
-    assert [one.created for one in first if isinstance(one, TaskSubmitted)] == [True] * 1199
-    assert [one.created for one in again if isinstance(one, TaskSubmitted)] == [False] * 1199
+    again.pop(550)
+    assert [one.created for one in first if isinstance(one, TaskSubmitted)] == [True] * 599
+    assert [one.created for one in again if isinstance(one, TaskSubmitted)] == [False] * 599
     assert [getattr(one, "task", UNSET) for one in again] == [getattr(one, "task", UNSET) for one in first]

@@ -13,7 +13,7 @@ import pytest
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import RecoverySafety, TaskState
 from orbit.sdk import InvalidConfiguration, OrbitError, TaskContext, WorkerFailure, WorkerRunner
-from orbit.sdk.testing import FakePlatform, Refuse
+from orbit.sdk.testing import FakeClock, FakePlatform, Refuse
 from tests.support.sdk.runners import at_work, counted, ended, leftovers, order, outcomes, quick, whole
 
 
@@ -48,7 +48,7 @@ async def test_an_async_handler_runs_in_the_loop_and_gets_its_context() -> None:
         assert threading.current_thread() is threading.main_thread()
         contexts.append(context)
 
-    async with at_work(runner) as platform:
+    async with at_work(runner, clock=FakeClock()) as platform:
         before = time.monotonic()
         task_id = platform.submit("text.normalize", attempt_timeout_ms=10_000)
         assert await ended(platform) == [TaskState.SUCCEEDED]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from functools import partial
 from typing import Any
 
 import pytest
@@ -12,13 +13,21 @@ import pytest
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
 from orbit.sdk import WorkerRunner
+from orbit.sdk.runner.health import Vitals
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.testing import FakePlatform, Ignore, Refuse
+from tests.support.processes.waiting import until
 from tests.support.sdk.runners import at_work, ended, leftovers, quick, running
+from tests.support.suspension import let_pass
 
-BEAT_S = 0.5
-LIMITS = Limits(heartbeat_s=BEAT_S)
+BEAT_S = Limits().heartbeat_s
+
+
+@pytest.fixture(autouse=True)
+def _health_on_the_lease_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit.sdk.runner.service.Vitals", partial(Vitals, clock=lease_clock.now))
 
 
 class Dialling:
@@ -40,13 +49,6 @@ def worker(**options: Any) -> WorkerRunner:
     return runner
 
 
-async def until(runner: WorkerRunner, *, healthy: bool) -> None:
-    """Wait until the worker's health is this."""
-    async with asyncio.timeout(20):
-        while runner.healthy is not healthy:
-            await asyncio.sleep(0.005)
-
-
 def part(name: str) -> asyncio.Task[Any]:
     (found,) = [task for task in asyncio.all_tasks() if task.get_name() == f"orbit-runner-{name}"]
     return found
@@ -56,63 +58,66 @@ def part(name: str) -> asyncio.Task[Any]:
 async def test_a_part_that_dies_alone_makes_the_worker_unhealthy_and_the_next_session_heals_it(name: str) -> None:
     dialling = Dialling()
     runner = worker(timing=dialling.timing)
-    async with at_work(runner, limits=LIMITS) as platform:
+    async with at_work(runner) as platform:
         await platform.until(lambda: platform.saw("worker.capacity") != [])
-        await until(runner, healthy=True)
+        await until(lambda: runner.healthy)
         part(name).cancel()
-        async with asyncio.timeout(2 * BEAT_S):
-            await until(runner, healthy=False)
+        await until(lambda: not runner.healthy)
         assert runner.health.reasons == (f"the session's task for {name} has ended unexpectedly",)
         dialling.go_on.set()
         assert await ended(platform, platform.submit("h")) == [TaskState.SUCCEEDED]
-        await until(runner, healthy=True)
+        await until(lambda: runner.healthy)
 
 
-async def test_heartbeats_without_an_answer_make_the_worker_unhealthy() -> None:
+async def test_heartbeats_without_an_answer_make_the_worker_unhealthy(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = worker()
-    async with at_work(runner, limits=LIMITS) as platform:
+    async with at_work(runner) as platform:
         await platform.until(lambda: platform.saw("worker.capacity") != [])
-        await until(runner, healthy=True)
-        for _ in range(20):
-            platform.misbehave("worker.capacity", Ignore())
-        await until(runner, healthy=False)
+        platform.misbehave("worker.capacity", Ignore())
+        await let_pass(monkeypatch, BEAT_S)
+        assert (len(platform.saw("worker.capacity")), runner.healthy) == (2, True)
+        await let_pass(monkeypatch, BEAT_S)
         (reason,) = runner.health.reasons
         assert reason.startswith("no answer to a heartbeat")
-        platform.misdeeds.clear()
         platform.cut()
         assert await ended(platform, platform.submit("h")) == [TaskState.SUCCEEDED]
-        await until(runner, healthy=True)
+        assert runner.healthy
 
 
-async def test_a_platform_without_its_database_keeps_its_session_and_is_no_sign_of_health() -> None:
+async def test_a_platform_without_its_database_keeps_its_session_and_is_no_sign_of_health(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     runner = worker()
-    async with at_work(runner, limits=LIMITS) as platform:
+    async with at_work(runner) as platform:
         await platform.until(lambda: platform.saw("worker.capacity") != [])
-        refusals = asyncio.create_task(keep_refusing(platform))
-        await until(runner, healthy=False)
-        refusals.cancel()
-        await asyncio.wait([refusals])
+        for _ in range(1_000):
+            platform.misbehave("worker.capacity", Refuse(ErrorCode.UNAVAILABLE))
+        for _ in range(2):
+            await let_pass(monkeypatch, BEAT_S)
+        assert len(platform.saw("worker.capacity")) >= 3
+        assert not runner.healthy
         platform.misdeeds.clear()
-        await until(runner, healthy=True)
+        await until(lambda: runner.healthy)
         assert len(platform.connections) == 1
 
 
-async def keep_refusing(platform: FakePlatform) -> None:
-    while True:
-        while len(platform.misdeeds.get("worker.capacity", ())) < 50:
-            platform.misbehave("worker.capacity", Refuse(ErrorCode.UNAVAILABLE))
-        await asyncio.sleep(0)
-
-
-async def test_a_worker_that_is_not_welcomed_in_time_is_not_healthy() -> None:
+@pytest.mark.parametrize("had_a_session", [False, True])
+async def test_a_worker_that_is_not_welcomed_in_time_is_not_healthy(
+    monkeypatch: pytest.MonkeyPatch, had_a_session: bool
+) -> None:
     runner = worker()
-    async with FakePlatform(limits=Limits(handshake_s=0.1)) as platform, platform.client() as client:
-        platform.down = True
-        async with running(runner, client, stop_s=0.1):
-            await until(runner, healthy=False)
-            assert runner.health.reasons[0].startswith("no welcome for")
+    async with FakePlatform() as platform, platform.client() as client:
+        platform.down = not had_a_session
+        async with running(runner, client):
+            if had_a_session:
+                await platform.until(lambda: platform.saw("worker.capacity") != [])
+                platform.down = True
+                platform.cut()
+            await let_pass(monkeypatch, platform.limits.handshake_s)
+            (reason,) = runner.health.reasons
+            assert reason.startswith("no welcome for")
             platform.down = False
-            await until(runner, healthy=True)
+            await until(lambda: runner.healthy)
 
 
 async def test_waits_grow_while_sessions_are_welcomed_and_dropped_at_once() -> None:
@@ -130,32 +135,20 @@ async def test_waits_grow_while_sessions_are_welcomed_and_dropped_at_once() -> N
 
 async def test_a_handler_that_blocks_the_loop_is_named_in_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     runner = quick()
+    named = "blocked for more than 1.0 s by orbit-handler report.render@v2 attempt "
 
     @runner.handler("report.render", version="v2", payload_version="v1")
     async def blocking(payload: Any) -> None:
-        time.sleep(1.6)
+        # The warning names the innermost line of Python, so this one calls only built-in functions.
+        give_up_at, records = time.monotonic() + 20, caplog.records
+        before = len(records)
+        while len(records) == before and time.monotonic() < give_up_at:
+            time.sleep(0.05)
 
     with caplog.at_level(logging.WARNING, "orbit.sdk.runner.lag"):
         async with at_work(runner) as platform:
-            task_id = platform.submit("report.render", version="v2")
-            # The watch looks twice a second: one look may fall before the handler.
-            assert await ended(platform, task_id) == [TaskState.SUCCEEDED]
-            async with asyncio.timeout(20):
-                while len(caplog.records) < 2:
-                    await asyncio.sleep(0.01)
-    blocked, goes_on = (record.getMessage() for record in caplog.records)
-    assert "blocked for more than 1.0 s by orbit-handler report.render@v2 attempt " in blocked
+            assert await ended(platform, platform.submit("report.render", version="v2")) == [TaskState.SUCCEEDED]
+            await until(lambda: "the event loop runs again after" in caplog.text.partition(named)[2])
+    (blocked,) = (one for one in caplog.messages if named in one)
     assert "test_health.py:" in blocked
-    assert goes_on.startswith("the event loop runs again after")
     assert leftovers() == []
-
-
-async def test_a_worker_that_has_lost_its_platform_says_that_no_welcome_comes() -> None:
-    runner = worker()
-    async with at_work(runner, limits=Limits(handshake_s=0.1, heartbeat_s=30.0), stop_s=0.1) as platform:
-        await platform.until(lambda: platform.saw("worker.capacity") != [])
-        platform.down = True
-        platform.cut()
-        await until(runner, healthy=False)
-        (reason,) = runner.health.reasons
-        assert reason.startswith("no welcome for")

@@ -5,26 +5,25 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
-import time
 from typing import Any
 
 import pytest
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import RecoverySafety, TaskState
-from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import Outcome
 from orbit.sdk import StopReason, TaskContext, WorkerCancelled, WorkerFailure
 from orbit.sdk.testing import Cut, Drop, Refuse
-from tests.support.sdk.runners import WAIT_S, at_work, counted, ended, messages, outcomes, quick
+from tests.support.sdk.runners import AMPLE, WAIT_S, at_work, counted, ended, messages, outcomes, quick
+from tests.support.suspension import let_pass, suspend
 
-# A worker with these stops two seconds before the platform's time is up, so that a busy machine makes nothing too late.
-AMPLE = Limits(local_margin_s=2.0)
-# ... and renews after a third of a second.
-SHORT = Limits(task_lease_s=3.0, local_margin_s=2.0)
+HOUR_MS = 3_600_000
+TIMEOUT_MS = 250_000
+DEADLINE_S = 150
+"""When a handler with this timeout must stop, because of the margin in AMPLE."""
 
 
-async def test_an_async_handler_is_cancelled_at_the_end_of_its_time() -> None:
+async def test_an_async_handler_is_cancelled_at_the_end_of_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
     ends: list[tuple[bool, StopReason | None]] = []
 
@@ -33,10 +32,14 @@ async def test_an_async_handler_is_cancelled_at_the_end_of_its_time() -> None:
         try:
             await asyncio.sleep(60)
         finally:
-            ends.append((time.monotonic() >= context.deadline, context.cancelled.reason))
+            ends.append((context.remaining_s == 0, context.cancelled.reason))
 
     async with at_work(runner, limits=AMPLE) as platform:
-        task_id = platform.submit("h", attempt_timeout_ms=2_400)
+        task_id = platform.submit("h", attempt_timeout_ms=TIMEOUT_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, DEADLINE_S - 10)
+        assert ends == []
+        await let_pass(monkeypatch, 10)
         assert await ended(platform) == [TaskState.NEEDS_REVIEW]
         assert outcomes(platform, task_id) == ["UNKNOWN"]
         assert platform.tasks[task_id].error_code == "EXECUTION_DEADLINE"
@@ -45,7 +48,7 @@ async def test_an_async_handler_is_cancelled_at_the_end_of_its_time() -> None:
     assert runner.counts.evidence_only == 0
 
 
-async def test_a_sync_handler_is_told_and_its_late_result_is_evidence() -> None:
+async def test_a_sync_handler_is_told_and_its_late_result_is_evidence(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
     go_on = threading.Event()
 
@@ -57,7 +60,9 @@ async def test_a_sync_handler_is_told_and_its_late_result_is_evidence() -> None:
         return "late"
 
     async with at_work(runner, limits=AMPLE) as platform:
-        task_id = platform.submit("h", attempt_timeout_ms=2_400)
+        task_id = platform.submit("h", attempt_timeout_ms=TIMEOUT_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, DEADLINE_S)
         assert await ended(platform) == [TaskState.NEEDS_REVIEW]
         assert runner.counts.running == 1
         go_on.set()
@@ -72,7 +77,7 @@ async def test_a_sync_handler_is_told_and_its_late_result_is_evidence() -> None:
     assert runner.closing_line == "worker_drained=true started=1 confirmed=1 running=0"
 
 
-async def test_a_handler_that_never_returns_is_reported_and_keeps_its_place() -> None:
+async def test_a_handler_that_never_returns_is_reported_and_keeps_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick(concurrency=2)
     go_on = threading.Event()
 
@@ -82,7 +87,9 @@ async def test_a_handler_that_never_returns_is_reported_and_keeps_its_place() ->
 
     runner.handler("h", version="v1", payload_version="v1")(lambda payload: payload)
     async with at_work(runner, limits=AMPLE) as platform:
-        task_id = platform.submit("stuck", attempt_timeout_ms=2_400)
+        task_id = platform.submit("stuck", attempt_timeout_ms=TIMEOUT_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, DEADLINE_S)
         assert await ended(platform, task_id) == [TaskState.NEEDS_REVIEW]
         await platform.until(lambda: [one.capacity for one in platform.saw("worker.capacity")] == [2, 1])
         others = [platform.submit("h") for _ in range(3)]
@@ -91,7 +98,9 @@ async def test_a_handler_that_never_returns_is_reported_and_keeps_its_place() ->
         await platform.until(lambda: [one.capacity for one in platform.saw("worker.capacity")] == [2, 1, 2])
 
 
-async def test_an_async_handler_that_does_not_let_itself_be_cancelled_is_reported_all_the_same() -> None:
+async def test_an_async_handler_that_does_not_let_itself_be_cancelled_is_reported_all_the_same(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     runner = quick()
     go_on = asyncio.Event()
 
@@ -104,37 +113,40 @@ async def test_an_async_handler_that_does_not_let_itself_be_cancelled_is_reporte
                 continue
 
     async with at_work(runner, limits=AMPLE) as platform:
-        task_id = platform.submit("h", attempt_timeout_ms=2_400)
+        task_id = platform.submit("h", attempt_timeout_ms=TIMEOUT_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, DEADLINE_S)
         assert await ended(platform) == [TaskState.NEEDS_REVIEW]
         assert platform.tasks[task_id].error_code == "EXECUTION_DEADLINE"
         go_on.set()
         await counted(runner, lambda counts: counts.running == 0)
 
 
-async def test_a_lease_that_cannot_be_renewed_stops_the_handler_before_its_end() -> None:
+async def test_a_lease_that_cannot_be_renewed_stops_the_handler_before_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
-    stopped: list[tuple[float, StopReason | None]] = []
+    stopped: list[StopReason | None] = []
 
     @runner.handler("h", version="v1", payload_version="v1")
     async def handler(payload: Any, context: TaskContext) -> None:
         try:
             await asyncio.sleep(60)
         finally:
-            stopped.append((time.monotonic(), context.cancelled.reason))
+            stopped.append(context.cancelled.reason)
 
-    async with at_work(runner, limits=SHORT) as platform:
-        task_id = platform.submit("h")
+    async with at_work(runner, limits=AMPLE) as platform:
+        task_id = platform.submit("h", attempt_timeout_ms=HOUR_MS)
         await counted(runner, lambda counts: counts.calling == 1)
         platform.down = True
         platform.cut()
         (held,) = platform.tasks[task_id].attempts
-        lease_over = time.monotonic() + (held.lease_until - platform.now).total_seconds()
+        await let_pass(monkeypatch, 190)
+        assert stopped == []
+        await let_pass(monkeypatch, 10)
+        assert stopped == [StopReason.LEASE_LOST]
+        assert platform.now < held.lease_until
         await counted(runner, lambda counts: counts.reporting == 1)
         platform.down = False
         await counted(runner, lambda counts: counts.confirmed == 1)
-    ((when, reason),) = stopped
-    assert reason is StopReason.LEASE_LOST
-    assert when < lease_over
     assert held.reports[0].error_code == "LEASE_LOST"
 
 
@@ -168,21 +180,23 @@ async def test_a_lease_that_somebody_else_has_stops_the_handler_at_once() -> Non
     assert runner.counts.evidence_only == 1
 
 
-async def test_a_refused_renewal_stops_the_handler() -> None:
+async def test_a_refused_renewal_stops_the_handler(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
 
     @runner.handler("h", version="v1", payload_version="v1")
     async def handler(payload: Any) -> None:
         await asyncio.sleep(60)
 
-    async with at_work(runner, limits=SHORT) as platform:
+    async with at_work(runner, limits=AMPLE) as platform:
         platform.misbehave("task.renew", Refuse(ErrorCode.STATE_CONFLICT))
         task_id = platform.submit("h")
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, 70)
         await counted(runner, lambda counts: counts.confirmed == 1)
         assert platform.tasks[task_id].error_code == "LEASE_LOST"
 
 
-async def test_renewals_go_on_through_trouble_each_under_an_id_of_its_own() -> None:
+async def test_renewals_go_on_through_trouble_each_under_an_id_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
     gate = asyncio.Event()
 
@@ -190,28 +204,36 @@ async def test_renewals_go_on_through_trouble_each_under_an_id_of_its_own() -> N
     async def handler(payload: Any) -> None:
         await gate.wait()
 
-    async with at_work(runner, limits=SHORT) as platform:
+    async with at_work(runner, limits=AMPLE) as platform:
         for misdeed in (Refuse(ErrorCode.UNAVAILABLE), Cut(), Refuse(ErrorCode.INTERNAL)):
             platform.misbehave("task.renew", misdeed)
-        platform.submit("h")
-        await platform.until(lambda: len(platform.saw("task.renew")) >= 7)
+        platform.submit("h", attempt_timeout_ms=HOUR_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        for _ in range(40):
+            await let_pass(monkeypatch, 10)
+        assert len(platform.saw("task.renew")) >= 7
         gate.set()
         assert await ended(platform) == [TaskState.SUCCEEDED]
         assert set(messages(platform, "task.renew").values()) == {1}
 
 
-async def test_a_lease_that_is_bounded_by_the_attempts_time_is_not_renewed_for_ever() -> None:
+async def test_a_lease_that_is_bounded_by_the_attempts_time_is_not_renewed_for_ever(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     runner = quick()
 
     @runner.handler("h", version="v1", payload_version="v1")
     async def handler(payload: Any) -> None:
         await asyncio.sleep(60)
 
-    async with at_work(runner) as platform:
-        platform.submit("h", attempt_timeout_ms=900)
+    async with at_work(runner, limits=AMPLE) as platform:
+        platform.submit("h", attempt_timeout_ms=TIMEOUT_MS)
+        await counted(runner, lambda counts: counts.calling == 1)
+        for _ in range(15):
+            await let_pass(monkeypatch, DEADLINE_S / 15)
         assert await ended(platform) == [TaskState.NEEDS_REVIEW]
         # One shows what holds, one that nothing more is to be had.
-        assert len(platform.saw("task.renew")) <= 2
+        assert len(platform.saw("task.renew")) == 2
 
 
 @pytest.mark.parametrize(
@@ -355,7 +377,7 @@ async def test_an_attempt_that_the_platform_does_not_know_any_more_is_stopped() 
     assert reasons == [StopReason.LEASE_LOST]
 
 
-async def test_a_renewal_under_way_is_not_cancelled_when_its_attempt_ends() -> None:
+async def test_a_renewal_under_way_is_not_cancelled_when_its_attempt_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     """Cancelling an operation after it was sent would end the connection under everybody else."""
     runner = quick()
     gate = asyncio.Event()
@@ -364,14 +386,17 @@ async def test_a_renewal_under_way_is_not_cancelled_when_its_attempt_ends() -> N
     async def handler(payload: Any) -> None:
         await gate.wait()
 
-    async with at_work(runner, limits=Limits(task_lease_s=1.0, control_s=3.0)) as platform:
+    async with at_work(runner, limits=AMPLE) as platform:
         platform.misbehave("task.renew", Drop())
         platform.submit("h")
-        await platform.until(lambda: len(platform.saw("task.renew")) == 1)
+        await counted(runner, lambda counts: counts.calling == 1)
+        await let_pass(monkeypatch, 70)
+        assert len(platform.saw("task.renew")) == 1
         gate.set()
         assert set(await ended(platform)) == {TaskState.SUCCEEDED}
         assert await ended(platform, platform.submit("h")) == [TaskState.SUCCEEDED]
         assert len(platform.connections) == 1
+        platform.cut()  # or the drain waits for the answer
 
 
 async def test_an_attempt_that_is_assigned_twice_is_run_once() -> None:
@@ -400,16 +425,16 @@ async def test_an_attempt_that_is_assigned_twice_is_run_once() -> None:
     assert (runner.counts.assigned, runner.counts.dropped) == (1, 0)
 
 
-async def test_a_handler_that_ended_late_and_was_seen_later_still_is_late() -> None:
+async def test_a_handler_that_ended_late_and_was_seen_later_still_is_late(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
 
     @runner.handler("h", version="v1", payload_version="v1")
     async def blocking(payload: Any, context: TaskContext) -> str:
-        time.sleep(context.remaining_s + 0.01)
+        suspend(monkeypatch, context.remaining_s + 10)
         return "late"
 
     async with at_work(runner, limits=AMPLE) as platform:
-        task_id = platform.submit("h", attempt_timeout_ms=2_400)
+        task_id = platform.submit("h", attempt_timeout_ms=TIMEOUT_MS)
         await counted(runner, lambda counts: counts.confirmed == 1)
         (report,) = platform.tasks[task_id].attempts[0].reports
         assert (report.outcome, report.error_code) == (Outcome.UNKNOWN, "EXECUTION_DEADLINE")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from orbit.protocol.errors import ErrorCode
-from orbit.sdk import HTTPError
+from orbit.sdk import HTTPError, WorkerRunner
+from tests.support.sdk.consuming import at_once
 from tests.support.sdk.runners import leftovers, quick, running
 from tests.support.wire.fake_peer import page_answer
 from tests.support.wire.fake_workers import FakeWorkers
@@ -14,7 +15,7 @@ FOREIGN = [200, 204, 302, 400, 401, 403, 404, 426, 502]
 
 
 async def test_what_answers_in_orbits_place_ends_no_runner() -> None:
-    runner = quick()
+    runner = WorkerRunner(timing=at_once())
     runner.handler("text.normalize", version="v1", payload_version="v1")(lambda payload: payload)
     async with FakeWorkers() as orbit, orbit.client() as client:
         for status in FOREIGN:

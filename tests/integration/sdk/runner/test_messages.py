@@ -16,10 +16,12 @@ from orbit.sdk import TaskContext, WorkerCancelled, WorkerError, WorkerProtocolE
 from orbit.sdk.runner.link import VIOLATIONS_MAX
 from orbit.sdk.runner.rules import DEFECTS_MAX
 from orbit.sdk.testing import Cut, Drop, FakePlatform, Ignore, Misdeed, Refuse, Say
-from tests.support.sdk.runners import WAIT_S, at_work, counted, ended, messages, order, outcomes, quick
+from tests.support.sdk.consuming import at_once
+from tests.support.sdk.runners import AMPLE, WAIT_S, at_work, counted, ended, messages, order, outcomes, quick
+from tests.support.suspension import let_pass
+from tests.support.timeouts import time_out
 
-# Answers are waited for half a second.
-SHORT = Limits(control_s=0.5)
+PATIENT = Limits(control_s=3600.0)
 
 
 class Calls:
@@ -38,12 +40,20 @@ class Calls:
         return "done"
 
 
+async def answer_lost(platform: FakePlatform, request_type: str, number: int, misdeed: Misdeed) -> None:
+    """Wait for this request. If the platform stays silent, end the worker's wait for the answer."""
+    await platform.until(lambda: len(platform.saw(request_type)) >= number)
+    if isinstance(misdeed, Drop | Ignore):
+        await time_out(PATIENT.control_s)
+
+
 @pytest.mark.parametrize("misdeed", [Drop(), Ignore(), Cut(), Say("not a message")])
 async def test_a_start_whose_answer_is_lost_is_resumed_and_asked_again_with_the_same_id(misdeed: Misdeed) -> None:
     calls = Calls()
-    async with at_work(calls.runner, limits=SHORT) as platform:
+    async with at_work(calls.runner, limits=PATIENT) as platform:
         platform.misbehave("task.start", misdeed)
         task_id = platform.submit("h")
+        await answer_lost(platform, "task.start", 1, misdeed)
         assert await ended(platform) == [TaskState.SUCCEEDED]
         assert outcomes(platform, task_id) == ["SUCCEEDED"]
         assert list(messages(platform, "task.start").values()) == [2]
@@ -58,10 +68,12 @@ async def test_a_start_whose_answer_is_lost_is_resumed_and_asked_again_with_the_
 @pytest.mark.parametrize("misdeed", [Drop(), Ignore(), Cut(), Say("not a message")])
 async def test_a_report_whose_answer_is_lost_is_made_again_with_the_same_id(misdeed: Misdeed) -> None:
     calls = Calls()
-    async with at_work(calls.runner, limits=SHORT) as platform:
+    async with at_work(calls.runner, limits=PATIENT) as platform:
         for _ in range(3):
             platform.misbehave("task.finish", misdeed)
         task_id = platform.submit("h")
+        for number in (1, 2, 3):
+            await answer_lost(platform, "task.finish", number, misdeed)
         await counted(calls.runner, lambda counts: counts.confirmed == 1)
         assert platform.tasks[task_id].state is TaskState.SUCCEEDED
         assert list(messages(platform, "task.finish").values()) == [4]
@@ -112,7 +124,7 @@ async def test_a_platform_that_does_not_know_is_asked_again_on_the_same_connecti
 
 async def test_a_report_that_the_platform_can_never_record_is_replaced_and_then_given_up() -> None:
     """Whatever the report is, its worker goes on with other tasks."""
-    calls = Calls()
+    calls = Calls(WorkerRunner(timing=at_once()))
     async with at_work(calls.runner) as platform:
         for _ in range(2 * DEFECTS_MAX):
             platform.misbehave("task.finish", Refuse(ErrorCode.INTERNAL))
@@ -123,7 +135,7 @@ async def test_a_report_that_the_platform_can_never_record_is_replaced_and_then_
 
 
 async def test_a_start_that_the_platform_can_never_record_is_given_up() -> None:
-    calls = Calls()
+    calls = Calls(WorkerRunner(timing=at_once()))
     async with at_work(calls.runner) as platform:
         for _ in range(DEFECTS_MAX):
             platform.misbehave("task.start", Refuse(ErrorCode.INTERNAL))
@@ -156,24 +168,19 @@ async def test_a_limited_start_is_asked_again_with_the_same_id_and_calls_nothing
     assert list(calls.made.values()) == [1]
 
 
-async def test_a_limited_start_is_given_up_when_the_lease_is_spent() -> None:
+async def test_a_limited_start_is_given_up_when_the_lease_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = Calls()
-    async with at_work(calls.runner, limits=Limits(task_lease_s=0.6)) as platform:
-        limit = asyncio.create_task(keep_limited(platform))
+    async with at_work(calls.runner, limits=AMPLE) as platform:
+        for _ in range(1_000):
+            platform.misbehave("task.start", Refuse(ErrorCode.RATE_LIMITED))
         task_id = platform.submit("h")
-        await counted(calls.runner, lambda counts: counts.dropped == 1)
-        limit.cancel()
-        await asyncio.wait([limit])
-        platform.misdeeds.clear()
+        await platform.until(lambda: platform.saw("task.start") != [])
+        await let_pass(monkeypatch, 190)
+        assert calls.runner.counts.dropped == 0
+        await let_pass(monkeypatch, 10)
+        assert calls.runner.counts.dropped == 1
         assert platform.tasks[task_id].state is TaskState.LEASED
         assert calls.made.total() == 0
-
-
-async def keep_limited(platform: FakePlatform) -> None:
-    while True:
-        while len(platform.misdeeds.get("task.start", ())) < 50:
-            platform.misbehave("task.start", Refuse(ErrorCode.RATE_LIMITED))
-        await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize(
@@ -208,11 +215,12 @@ async def test_a_start_that_was_recorded_and_confirmed_only_after_its_lease_is_r
 
 async def test_a_start_that_was_never_recorded_is_dropped_after_its_lease() -> None:
     calls = Calls()
-    async with at_work(calls.runner, limits=SHORT) as platform:
+    async with at_work(calls.runner, limits=PATIENT) as platform:
         platform.misbehave("task.start", Ignore())
         task_id = platform.submit("h", max_attempts=1)
         await platform.until(lambda: len(platform.saw("task.start")) == 1)
         platform.lapse(task_id)
+        await time_out(PATIENT.control_s)
         await counted(calls.runner, lambda counts: counts.dropped == 1)
         assert outcomes(platform, task_id) == ["UNSTARTED"]
     assert calls.made.total() == 0
@@ -313,6 +321,13 @@ async def test_a_cancelled_that_nobody_asked_for_is_unknown() -> None:
         assert len(platform.saw("task.finish")) == 1
 
 
+@pytest.fixture
+def _no_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that was replaced cannot report, so it would wait for the whole drain."""
+    monkeypatch.setattr("orbit.sdk.runner.service.DRAIN_AFTER_FAILURE_S", 0.0)
+
+
+@pytest.mark.usefixtures("_no_drain")
 @pytest.mark.parametrize("request_type", ["worker.capacity", "task.start", "task.finish"])
 async def test_a_worker_whose_identity_another_process_uses_ends_and_says_so(
     caplog: pytest.LogCaptureFixture, request_type: str
@@ -329,16 +344,23 @@ async def test_a_worker_whose_identity_another_process_uses_ends_and_says_so(
     assert "another process uses the same registration" in caplog.text
 
 
+@pytest.mark.usefixtures("_no_drain")
 async def test_a_worker_is_not_taken_for_another_one_where_a_hello_of_its_own_may_have_come_late() -> None:
     """Once for each time that a hello had no answer."""
-    calls = Calls(quick(limits=SHORT))
-    async with FakePlatform(limits=Limits(handshake_s=0.5)) as platform, platform.client() as client:
+    calls = Calls()
+    async with (
+        FakePlatform(limits=Limits(handshake_s=1000.0, control_s=3600.0)) as platform,
+        platform.client() as client,
+    ):
         platform.misbehave("worker.hello", Ignore())
         for _ in range(2):
             platform.misbehave("task.start", Refuse(ErrorCode.SESSION_FENCED))
         platform.submit("h")
+        running = asyncio.create_task(calls.runner.run(client))
+        await platform.until(lambda: platform.saw("worker.hello") != [])
+        await time_out(platform.limits.handshake_s)
         with pytest.raises(WorkerError):
-            await asyncio.wait_for(calls.runner.run(client), WAIT_S)
+            await asyncio.wait_for(running, WAIT_S)
         assert len(platform.connections) == 3
 
 

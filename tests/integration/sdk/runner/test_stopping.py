@@ -15,7 +15,9 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.sdk import StopReason, TaskContext, WorkerRunner
 from orbit.sdk.runner.live import Live
 from orbit.sdk.testing import Cut, FakePlatform, Refuse
-from tests.support.sdk.runners import WAIT_S, at_work, counted, ended, leftovers, quick, running, whole
+from tests.support.processes.waiting import until
+from tests.support.sdk.runners import AMPLE, WAIT_S, at_work, counted, ended, leftovers, quick, running, whole
+from tests.support.suspension import let_pass
 from tests.support.wire.worker_conversations import assignment
 
 
@@ -67,14 +69,21 @@ async def test_a_task_that_is_assigned_just_before_the_drain_is_carried_out() ->
     assert gated.runner.closing_line == "worker_drained=true started=2 confirmed=2 running=0"
 
 
-async def test_handlers_that_go_on_are_told_before_the_end_of_the_drain_and_reported() -> None:
+async def test_handlers_that_go_on_are_told_before_the_end_of_the_drain_and_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("orbit.sdk.runner.service.REPORT_RESERVE_S", 20.0)
     gated = Gated()
-    async with at_work(gated.runner) as platform:
+    async with at_work(gated.runner, limits=AMPLE) as platform:
         task_id = platform.submit("h")
         await counted(gated.runner, lambda counts: counts.calling == 1)
-        await asyncio.wait_for(gated.runner.stop(2.0), WAIT_S)
+        stopping = asyncio.create_task(gated.runner.stop(100.0))
+        await let_pass(monkeypatch, 70)
+        assert gated.reasons == []
+        await let_pass(monkeypatch, 10)
+        assert gated.reasons == [StopReason.SHUTDOWN]
+        await asyncio.wait_for(stopping, WAIT_S)
         assert platform.tasks[task_id].error_code == "WORKER_STOPPED"
-    assert gated.reasons == [StopReason.SHUTDOWN]
     assert gated.runner.closing_line == "worker_drained=true started=1 confirmed=1 running=0"
 
 
@@ -91,7 +100,7 @@ async def test_a_halt_waits_for_no_handler_and_reports_all() -> None:
     assert gated.reasons == [StopReason.SHUTDOWN] * 4
 
 
-async def test_a_halt_ends_in_time_where_handlers_and_platform_do_not_answer() -> None:
+async def test_a_halt_ends_in_time_where_handlers_and_platform_do_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     runner = quick()
     go_on = threading.Event()
 
@@ -106,8 +115,11 @@ async def test_a_halt_ends_in_time_where_handlers_and_platform_do_not_answer() -
         await counted(runner, lambda counts: counts.calling == 1)
         platform.down = True
         platform.cut()
+        halting = asyncio.create_task(runner.halt())
         # Three seconds, and at most two for what is cancelled at the very end.
-        await asyncio.wait_for(runner.halt(), 3.0 + 2.0 + 2.0)
+        await let_pass(monkeypatch, 3)
+        await let_pass(monkeypatch, 2)
+        assert halting.done()
         await task
         assert runner.closing_line == "worker_drained=false started=1 confirmed=0 running=1"
         assert whole(runner.counts)
@@ -230,21 +242,13 @@ async def test_a_halted_runner_does_not_call_what_starts_meanwhile() -> None:
 async def test_a_start_that_is_held_back_is_given_up_by_a_drain() -> None:
     gated = Gated()
     async with at_work(gated.runner) as platform:
-        limit = asyncio.create_task(keep_limited(platform))
+        for _ in range(1_000):
+            platform.misbehave("task.start", Refuse(ErrorCode.RATE_LIMITED))
         platform.submit("h")
         await platform.until(lambda: platform.saw("task.start") != [])
         # Its lease would last for half a minute, and the drain for a whole one.
         await asyncio.wait_for(gated.runner.stop(60.0), WAIT_S)
-        limit.cancel()
-        await asyncio.wait([limit])
     assert gated.runner.closing_line == "worker_drained=true started=0 confirmed=0 running=0"
-
-
-async def keep_limited(platform: FakePlatform) -> None:
-    while True:
-        while len(platform.misdeeds.get("task.start", ())) < 50:
-            platform.misbehave("task.start", Refuse(ErrorCode.RATE_LIMITED))
-        await asyncio.sleep(0)
 
 
 def test_the_first_reason_to_stop_is_the_one_that_counts() -> None:
@@ -265,6 +269,4 @@ async def test_a_runner_that_has_ended_leaves_no_thread_behind() -> None:
             "orbit-handler-1",
             "orbit-runner-lag",
         }
-    async with asyncio.timeout(WAIT_S):
-        while set(threading.enumerate()) - others:
-            await asyncio.sleep(0.01)
+    await until(lambda: set(threading.enumerate()) <= others)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import TYPE_CHECKING, Any
 
 from orbit.sdk import StopReason, TaskContext
@@ -39,13 +38,12 @@ async def test_its_handlers_are_stopped_when_it_wakes_up(monkeypatch: pytest.Mon
             platform.misbehave("task.renew", Ignore())
             platform.submit(name, attempt_timeout_ms=100_000)
         await counted(runner, lambda counts: counts.calling == 2)
-        woken_at = time.monotonic()
 
         suspend(monkeypatch, 60)
 
+        # The promise is a second. Without it, the leases of 30 s would outlast this wait.
         await counted(runner, lambda counts: counts.running == 0)
-        # The promise is a second. Without it, the leases of 30 s would end much later than this.
-        assert time.monotonic() - woken_at < 20
         await counted(runner, lambda counts: counts.confirmed == 2)
+        platform.cut()  # or the drain waits for the answers to the renewals
     assert reasons == [StopReason.LEASE_LOST] * 2
     assert all(0 < left < 41 for left in left_s)

@@ -11,6 +11,7 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.sdk.runner import threads
 from orbit.sdk.testing import FakePlatform
 from tests.support.sdk.runners import at_work, ended, quick
+from tests.support.timeouts import time_out
 
 
 class Machine:
@@ -37,7 +38,7 @@ def capacities(platform: FakePlatform) -> list[int]:
 async def test_a_task_without_a_thread_was_not_called_and_the_worker_takes_fewer(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(threads, "AGAIN_S", 0.05)
+    monkeypatch.setattr(threads, "AGAIN_S", 600.0)
     machine = Machine(monkeypatch)
     calls: list[Any] = []
     runner = quick(concurrency=3)
@@ -50,6 +51,7 @@ async def test_a_task_without_a_thread_was_not_called_and_the_worker_takes_fewer
         assert runner.healthy
         assert calls == []
         machine.more = 10
+        await time_out(threads.AGAIN_S)
         assert await ended(platform) == [TaskState.SUCCEEDED]
         assert capacities(platform)[-1] == 3
     assert calls == [1]

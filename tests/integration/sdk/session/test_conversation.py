@@ -16,6 +16,7 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Push
 from orbit.sdk.errors import Disconnected, OrbitError, SessionRefused
 from orbit.sdk.session.conversation import Conversation
+from tests.support.timeouts import time_out
 from tests.support.wire.fake_orbit import Cut, FakeOrbit, Ignore, Refuse
 
 WAIT_S = 20.0
@@ -78,10 +79,13 @@ async def test_a_refusal_is_the_requests_alone() -> None:
 
 
 async def test_no_answer_in_time_ends_the_connection_for_everybody() -> None:
-    async with FakeOrbit(limits=Limits(control_s=0.2)) as orbit, opened(orbit) as one:
+    async with FakeOrbit(limits=Limits(control_s=3600.0)) as orbit, opened(orbit) as one:
         orbit.misbehave("consumer.capacity", Ignore())
+        asking = asyncio.create_task(one.capacity(1))
+        await orbit.until(lambda: orbit.saw("consumer.capacity") != [])
+        await time_out(orbit.limits.control_s)
         with pytest.raises(Disconnected, match="no answer in time"):
-            await one.capacity(1)
+            await asking
         assert isinstance(await one.ended(), Disconnected)
         with pytest.raises(Disconnected):
             await one.capacity(2)
@@ -134,16 +138,20 @@ async def test_stopping_the_reader_fails_what_waits() -> None:
             await asyncio.wait_for(asking, WAIT_S)
 
 
-async def test_a_message_that_breaks_the_protocol_fails_what_waits_before_the_connection_is_closed() -> None:
+async def test_a_message_that_breaks_the_protocol_fails_what_waits_before_the_connection_is_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("orbit.sdk.session.channel.CLOSE_S", 600.0)
     async with FakeOrbit(limits=Limits(control_s=3600.0)) as orbit, opened(orbit) as one:
         orbit.misbehave("consumer.capacity", Ignore())
         asking = asyncio.create_task(one.capacity(1))
         await orbit.until(lambda: orbit.saw("consumer.capacity") != [])
-        orbit.connection.socket.transport.pause_reading()  # the close is not answered, and takes its whole second
+        orbit.connection.socket.transport.pause_reading()  # the close is not answered
         orbit.connection.send("[]")
         with pytest.raises(Disconnected, match="violates the protocol"):
             await asyncio.wait_for(asking, WAIT_S)
         assert not one.reader.done()
+        orbit.connection.socket.transport.abort()
 
 
 async def test_what_waits_to_be_sent_when_the_conversation_ends_is_not_sent() -> None:

@@ -21,6 +21,7 @@ from orbit.sdk import (
     new_worker_message_id,
 )
 from tests.support.sdk.working import WAIT_S, at_work, ended, failure, working
+from tests.support.suspension import let_pass
 from tests.support.wire.fake_peer import Ignore
 from tests.support.wire.fake_workers import FakeWorkers
 
@@ -220,8 +221,10 @@ async def test_a_frame_of_512_kib_passes_and_one_byte_more_closes_with_1009() ->
         assert orbit.connection.socket.close_code == 1009
 
 
-async def test_a_silent_link_is_given_up_after_the_idle_time() -> None:
-    assert Limits().read_idle_s == 60.0
-    async with at_work(limits=Limits(read_idle_s=0.2)) as (_, connection):
-        error = await ended(connection, WorkerDisconnected)
-        assert str(error) == "nothing was received for too long"
+async def test_a_silent_link_is_given_up_after_the_idle_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with at_work() as (_, connection):
+        await let_pass(monkeypatch, 50)
+        assert connection.error is None
+        await let_pass(monkeypatch, 10)
+        assert str(connection.error) == "nothing was received for too long"
+        await ended(connection, WorkerDisconnected)

@@ -27,6 +27,7 @@ from orbit.sdk import (
     new_worker_message_id,
 )
 from tests.support.sdk.working import WAIT_S, at_work, ended, failure, working
+from tests.support.timeouts import time_out
 from tests.support.wire.fake_peer import Cut, Drop, Hold, Ignore, Refuse, Say
 from tests.support.wire.fake_workers import FakeWorkers
 from tests.support.wire.worker_conversations import NOW
@@ -254,9 +255,12 @@ async def test_a_callers_own_deadline_is_a_cancellation() -> None:
 
 
 async def test_no_answer_in_time_ends_the_connection() -> None:
-    async with at_work(limits=Limits(control_s=0.2)) as (orbit, connection):
+    async with at_work(limits=PATIENT) as (orbit, connection):
         orbit.misbehave("task.start", Ignore())
-        error = await failure(connection.start(new_worker_message_id(), orbit.assign().attempt), WorkerTimeout)
+        asking = asyncio.create_task(connection.start(new_worker_message_id(), orbit.assign().attempt))
+        await orbit.until(lambda: orbit.saw("task.start") != [])
+        await time_out(PATIENT.control_s)
+        error = await failure(asking, WorkerTimeout)
         assert isinstance(error, TimeoutError)
         assert str(error) == "no answer in time"
         await ended(connection, WorkerDisconnected)

@@ -31,6 +31,7 @@ from orbit.sdk import (
     new_worker_registration,
 )
 from tests.support.sdk.working import WAIT_S, at_work, failure, working
+from tests.support.timeouts import time_out
 from tests.support.wire.fake_peer import Cut, Ignore, Refuse, Say
 from tests.support.wire.fake_workers import CAPABILITY, FakeWorkers
 
@@ -152,9 +153,12 @@ async def test_a_connection_that_ends_before_the_welcome_is_a_disconnection() ->
 
 async def test_the_time_of_the_handshake_includes_the_welcome() -> None:
     assert Limits().handshake_s == 8.0
-    async with FakeWorkers(limits=Limits(handshake_s=0.2)) as orbit, orbit.client() as client:
+    async with FakeWorkers(limits=Limits(handshake_s=1000.0, control_s=3600.0)) as orbit, orbit.client() as client:
         orbit.misbehave("worker.hello", Ignore())
-        error = await failure(client.dial_worker(orbit.registration()), WorkerTimeout)
+        dialling = asyncio.create_task(client.dial_worker(orbit.registration()))
+        await orbit.until(lambda: orbit.saw("worker.hello") != [])
+        await time_out(orbit.limits.handshake_s)
+        error = await failure(dialling, WorkerTimeout)
         assert (str(error), error.__context__) == ("no welcome in time", None)
         await orbit.until(lambda: not orbit.connection.open)
     assert left() == []

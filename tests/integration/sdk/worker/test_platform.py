@@ -25,8 +25,8 @@ from orbit.sdk import (
     new_worker_registration,
 )
 from tests.support.platform.clients import saved, task
-from tests.support.platform.nodes import fresh_credentials, running_node
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import eventually
 from tests.support.sdk.working import WAIT_S, ended, failure, working
 from tests.support.wire.worker_client import TEXT
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
 
@@ -139,29 +138,24 @@ async def test_a_drain_stays_over_a_reconnect_and_is_not_undone(
     assert (await client.get_task(waiting)).state == "WAITING"
 
 
-async def test_what_a_worker_did_not_read_goes_to_another(platform_dsn: DSN, tmp_path: Path) -> None:
-    held = Limits().unstarted
+async def test_what_a_worker_did_not_read_goes_to_another(node: Node, client: OrbitClient) -> None:
+    held, queue_id = Limits().unstarted, client.credentials.queue_id
     assert held > Limits().assignment_buffer, "some of them are not even sent"
-    async with running_node(platform_dsn, limits=Limits(node_poll_s=0.1)) as node:
-        content = saved(tmp_path / "own.json", await fresh_credentials(platform_dsn))
-        async with OrbitClient(node.base_url, content) as client:
-            twice = RetryPolicy(max_attempts=2, initial_delay_ms=1, max_delay_ms=1)
-            tasks = {await submitted(client, retry=twice) for _ in range(held + 1)}
-            large = partial(new_worker_registration, content.queue_id, 2 * held, [TEXT])
-            async with working(client, large(), capacity=2 * held) as deaf:
-                while [(await client.get_task(one)).state for one in tasks].count(TaskState.LEASED) < held:
-                    await asyncio.sleep(0.01)
-                await deaf.capacity(new_worker_message_id(), sequence=2, capacity=0, drain=False)
-                over = "UPDATE attempts SET lease_until = leased_at WHERE queue_id = :id"
-                await rows(node, over, id=content.queue_id)
-                assert deaf.error is None
-            async with working(client, large(), capacity=2 * held) as other:
-                read = []
-                for _ in range(held + 1):
-                    read.append(await taken(other))
-                    await other.start(new_worker_message_id(), read[-1].attempt)
-            assert {one.task.task_id for one in read} == tasks
-            assert sorted(one.task.attempt_number for one in read) == [1] + [2] * held
+    twice = RetryPolicy(max_attempts=2, initial_delay_ms=1, max_delay_ms=1)
+    tasks = {await submitted(client, retry=twice) for _ in range(held + 1)}
+    large = partial(new_worker_registration, queue_id, 2 * held, [TEXT])
+    async with working(client, large(), capacity=2 * held) as deaf:
+        await eventually(lambda: client.list_tasks(TaskState.LEASED), lambda leased: len(leased.tasks) == held)
+        await deaf.capacity(new_worker_message_id(), sequence=2, capacity=0, drain=False)
+        await rows(node, "UPDATE attempts SET lease_until = leased_at WHERE queue_id = :id", id=queue_id)
+        assert deaf.error is None
+    async with working(client, large(), capacity=2 * held) as other:
+        read = []
+        for _ in range(held + 1):
+            read.append(await taken(other))
+            await other.start(new_worker_message_id(), read[-1].attempt)
+    assert {one.task.task_id for one in read} == tasks
+    assert sorted(one.task.attempt_number for one in read) == [1] + [2] * held
 
 
 async def test_a_cancelled_task_is_told_of_and_gives_no_right_to_go_on(

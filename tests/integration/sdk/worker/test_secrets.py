@@ -26,6 +26,7 @@ from orbit.sdk import (
 from tests.support.platform.clients import saved, task
 from tests.support.processes.everything import everything_logged
 from tests.support.sdk.working import WAIT_S, working
+from tests.support.timeouts import time_out
 from tests.support.wire.fake_peer import Cut, Ignore, Refuse, Say
 from tests.support.wire.fake_workers import FakeWorkers
 from tests.support.wire.worker_client import TEXT
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
 PAYLOAD = "canary-payload-4f1e"
 RESULT = "canary-result-90ab"
-LIMITS = Limits(control_s=0.3, handshake_s=2.0)
+LIMITS = Limits(control_s=3600.0)
 
 
 def shown(thing: object) -> str:
@@ -112,7 +113,11 @@ async def _good_and_bad(orbit: FakeWorkers, registration: WorkerRegistration, wr
             await written.fails(connection.finish(new_worker_message_id(), report(one)))
             written.keep(await connection.finish(new_worker_message_id(), report(one)))
             orbit.misbehave("task.finish", Ignore())
-            await written.fails(connection.finish(new_worker_message_id(), report(await attempt(connection))))
+            unanswered = connection.finish(new_worker_message_id(), report(await attempt(connection)))
+            failing = asyncio.create_task(written.fails(unanswered))
+            await orbit.until(lambda: not orbit.misdeeds["task.finish"])
+            await time_out(LIMITS.control_s)
+            await failing
             await written.fails(connection.next_assignment())
             await written.fails(connection.start(new_worker_message_id(), one))
         for misdeed in (Cut(), Say(f'{{"{RESULT}":"{PAYLOAD}"}}'), Say("x" * 600_000)):
