@@ -8,6 +8,14 @@ import pytest
 
 from orbit.mysql.abandoned import Abandoned
 from orbit.mysql.errors import NotCommitted
+from tests.support.timeouts import time_out
+
+PAUSE_S = 600.0
+
+
+@pytest.fixture(autouse=True)
+def _long_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit.mysql.abandoned.PAUSE_S", PAUSE_S)
 
 
 class Server:
@@ -53,9 +61,11 @@ async def test_who_wants_to_write_waits_while_they_still_commit() -> None:
             await abandoned.admit(0)
     assert server.looks == 1
 
-    waiting = asyncio.create_task(abandoned.admit(60))
+    waiting = asyncio.create_task(abandoned.admit(10 * PAUSE_S))
     await asyncio.sleep(0)
     assert not waiting.done()
     server.committing = {2, 3}
+    abandoned._look_at = 0.0  # the clock does not move with the timer
+    await time_out(PAUSE_S)
     async with asyncio.timeout(30):
         await waiting

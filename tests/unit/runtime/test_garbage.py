@@ -21,9 +21,9 @@ class Knot:
 @pytest.fixture(autouse=True)
 def _as_before() -> Iterator[None]:
     thresholds = gc.get_threshold()
+    gc.unfreeze()  # the suite has frozen its own objects, and this test freezes them again
     yield
     gc.set_threshold(*thresholds)
-    gc.unfreeze()
 
 
 def test_what_was_there_before_is_not_looked_at_again_and_new_garbage_still_goes() -> None:

@@ -4,29 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
+from types import SimpleNamespace
+
+import pytest
 
 from orbit.runtime import lease_clock
 from tests.support.suspension import suspend
-
-if TYPE_CHECKING:
-    import pytest
 
 
 def test_it_equals_the_monotonic_clock_until_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     before = time.monotonic()
     assert before <= lease_clock.now() <= time.monotonic()
     assert lease_clock.to_monotonic(before) == lease_clock.from_monotonic(before) == before
+
+    # Both clocks stand still from here on, so that no time passes between two readings.
+    monkeypatch.setattr(lease_clock, "time", SimpleNamespace(monotonic=lambda: 7.0))
+    monkeypatch.setattr(lease_clock, "_boottime", lambda: 7.0 + lease_clock._APART_S)
     since = lease_clock.monotonic_that_goes_on()
-
     suspend(monkeypatch, 100)
-
-    assert before + 100 <= lease_clock.now() + 0.01 <= time.monotonic() + 100.1
-    assert abs(lease_clock.from_monotonic(before) - before - 100) < 0.1
-    assert abs(lease_clock.to_monotonic(lease_clock.from_monotonic(before)) - before) < 0.1
+    assert (lease_clock.now(), lease_clock.from_monotonic(1), lease_clock.to_monotonic(101)) == pytest.approx(
+        (107, 101, 1)
+    )
     # One that began before has gone on, and one that begins now equals the monotonic clock again.
-    assert abs(since() - time.monotonic() - 100) < 0.1
-    assert abs(lease_clock.monotonic_that_goes_on()() - time.monotonic()) < 0.1
+    assert (since(), lease_clock.monotonic_that_goes_on()()) == pytest.approx((107, 7))
 
 
 async def test_an_alarm_rings_soon_after_the_machine_has_woken_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ import pytest
 from orbit.page.access import Access
 from orbit.runtime import monitor
 from orbit.runtime.monitor import Address, CannotListen, Page, alive, answering, health, monitoring, parse_address
+from tests.support.timeouts import time_out
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Pages
@@ -114,30 +115,37 @@ async def test_what_cannot_become_a_request_is_refused_before_its_end(begin, sta
         assert (await ask(address, begin)).startswith(f"HTTP/1.1 {status} ".encode())
 
 
-async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are_served(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(monitor, "IDLE_S", 3.0)
+async def test_a_client_that_sends_too_much_or_nothing_is_dropped_and_others_are_served() -> None:
     async with monitoring(ANY, PAGES) as address:
         reader, writer = await asyncio.open_connection(*address)  # says nothing
         assert b" 431 " in await ask(address, "GET /livez HTTP/1.1\r\nX: " + "x" * 40_000)
         assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
+        await time_out(monitor.IDLE_S)
         assert await received(reader) == b""
         writer.close()
 
 
 async def test_a_spare_connection_of_a_browser_gets_the_whole_time_for_its_answer(monkeypatch):
-    monkeypatch.setattr(monitor, "EXCHANGE_S", 1.0)
-    async with monitoring(ANY, {**PAGES, "/never": asyncio.Event().wait}) as address:
+    monkeypatch.setattr(monitor, "EXCHANGE_S", 600.0)
+    asked = asyncio.Event()
+
+    async def endless():
+        asked.set()
+        await asyncio.Event().wait()
+
+    async with asyncio.timeout(LONG_S), monitoring(ANY, {**PAGES, "/never": endless}) as address:
         reader, writer = await asyncio.open_connection(*address)
-        assert await ask(address, "GET /never HTTP/1.0\r\n\r\n") == b""
+        never = asyncio.create_task(ask(address, "GET /never HTTP/1.0\r\n\r\n"))
+        await asked.wait()
+        await time_out(monitor.EXCHANGE_S)  # only one is running, so that of the spare connection has not begun
+        assert await never == b""
         writer.write(b"GET /livez HTTP/1.0\r\n\r\n")
         assert b"200 OK" in await received(reader)
         writer.close()
 
 
 async def test_a_client_that_does_not_read_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "EXCHANGE_S", 0.5)
+    monkeypatch.setattr(monitor, "EXCHANGE_S", 600.0)
     monkeypatch.setattr(monitor, "CONNECTIONS", 1)
     taken = asyncio.Event()
 
@@ -149,8 +157,8 @@ async def test_a_client_that_does_not_read_is_dropped(monkeypatch: pytest.Monkey
         with socket.create_connection(address) as client:
             client.sendall(b"GET /large HTTP/1.0\r\n\r\n")
             await taken.wait()
-            while not await ask(address, "GET /livez HTTP/1.0\r\n\r\n"):
-                await asyncio.sleep(0.01)  # until the other connection has lost the only place
+            await time_out(monitor.EXCHANGE_S)
+            assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")  # it needs the only place
 
 
 async def test_a_new_connection_replaces_the_one_that_has_been_silent_longest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,12 +194,12 @@ async def test_a_connection_whose_request_is_being_answered_keeps_its_place(monk
 
 async def test_no_client_delays_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(monitor, "IDLE_S", 600.0)
-    async with monitoring(ANY, PAGES) as address:
-        silent = [await asyncio.open_connection(*address) for _ in range(monitor.CONNECTIONS)]
-        ending = asyncio.get_running_loop().time()
-    assert asyncio.get_running_loop().time() - ending < LONG_S
-    for _, writer in silent:
-        writer.close()
+    async with asyncio.timeout(LONG_S), monitoring(ANY, PAGES) as address:
+        reader, writer = await asyncio.open_connection(*address)
+        # Connections are accepted in their order, so the silent one has its place after this.
+        assert b"200 OK" in await ask(address, "GET /livez HTTP/1.0\r\n\r\n")
+    assert await received(reader) == b""
+    writer.close()
 
 
 async def test_an_address_in_use_is_named() -> None:

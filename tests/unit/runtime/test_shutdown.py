@@ -14,26 +14,29 @@ PROGRAM = """
 import os, sys, time
 from importlib import import_module
 from orbit.runtime import shutdown
+from orbit.runtime.process import lifetime
 from orbit.runtime.process.loop import run
 
 shutdown.HARD_S = 0.2
+lifetime.ONCE_S = 60
 
 async def work():
     with shutdown.shutdown_signals(float(sys.argv[2]), lambda signals: 10 + signals):
-        for number in map(int, sys.argv[3:]):
+        for number in map(int, sys.argv[4:]):
             os.kill(os.getpid(), number)
-        time.sleep(2)
+        time.sleep(float(sys.argv[3]))
 
 run(work(), new_loop=import_module(sys.argv[1]).new_event_loop)
 """
 TERM, INT = str(int(signal.SIGTERM)), str(int(signal.SIGINT))
 
 
+# The time limit, for how long the loop is blocked, and the signals.
 CASES = {
-    ("0.2", TERM): 11,
-    ("60", TERM): 0,
-    ("60", TERM, TERM): 0,  # timeout(1) sends it twice
-    ("60", TERM, INT): 12,
+    ("0.2", "30", TERM): 11,
+    ("60", "1", TERM): 0,
+    ("60", "1", TERM, TERM): 0,  # timeout(1) sends it twice
+    ("60", "30", TERM, INT): 12,
 }
 
 

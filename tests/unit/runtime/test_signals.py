@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from types import SimpleNamespace
 
 import pytest
 
 from orbit.runtime.process import lifetime
-from orbit.runtime.shutdown import shutdown_signals
+from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.runtime.signals import BUFFERED, Signal
 
 
@@ -57,14 +58,12 @@ async def test_the_first_signal_asks_for_a_drain_and_the_second_for_an_end(
     assert signal.getsignal(which) is before
 
 
-async def test_a_signal_to_the_process_and_its_group_is_one() -> None:
-    with shutdown_signals() as shutdown:
-        os.kill(os.getpid(), signal.SIGTERM)
-        async with asyncio.timeout(5):
-            await shutdown.drain.wait()
-        os.kill(os.getpid(), signal.SIGTERM)  # at once, like timeout(1)
-        await asyncio.sleep(0.05)
-        assert not shutdown.hard.is_set()
-        os.kill(os.getpid(), signal.SIGINT)
-        async with asyncio.timeout(5):
-            await shutdown.hard.wait()
+def test_a_signal_to_the_process_and_its_group_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    readings = iter((100.0, 100.05, 100.06))
+    monkeypatch.setattr(lifetime, "time", SimpleNamespace(monotonic=lambda: next(readings)))
+    shutdown = Shutdown()
+    shutdown.request(signal.SIGTERM)
+    shutdown.request(signal.SIGTERM)  # at once, like timeout(1)
+    assert (shutdown.drain.is_set(), shutdown.hard.is_set()) == (True, False)
+    shutdown.request(signal.SIGINT)
+    assert shutdown.hard.is_set()

@@ -372,7 +372,7 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
 
 def client_over(answer: Callable[[httpx.Request], httpx.Response]) -> OrbitClient:
     credentials = Credentials(queue_id=QUEUE, token=Secret("token-of-sixteen-characters"))
-    return OrbitClient("https://orbit.example", credentials, transport=httpx.MockTransport(answer))
+    return OrbitClient("http://127.0.0.1", credentials, transport=httpx.MockTransport(answer))
 
 
 @pytest.mark.parametrize("name", CALLS)

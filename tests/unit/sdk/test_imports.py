@@ -7,6 +7,7 @@ import inspect
 import re
 import subprocess
 import sys
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -83,6 +84,7 @@ def test_the_blocker_blocks() -> None:
     assert "aiomysql is blocked" in done.stderr
 
 
+@cache
 def imports(path: Path) -> set[str]:
     """The names of all modules that a file imports, wherever in it."""
     found: set[str] = set()
@@ -118,6 +120,7 @@ def test_everything_public_is_exported_once() -> None:
     assert all(hasattr(orbit.sdk, name) for name in orbit.sdk.__all__)
 
 
+@cache
 def resolved(name: str, module: ModuleType) -> object:
     """What a word of an annotation stands for in its module, also when it is imported for types only."""
     if hasattr(module, name):

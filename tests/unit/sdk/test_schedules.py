@@ -17,9 +17,7 @@ PLANNED = datetime(2026, 3, 29, 1, tzinfo=UTC)
 def refusing(message: str) -> OrbitClient:
     body = {"code": "NOT_FOUND", "message": message, "request_id": "b" * 32}
     transport = httpx.MockTransport(lambda _: httpx.Response(404, json=body))
-    return OrbitClient(
-        "https://orbit.example", Credentials(queue_id="a" * 32, token=Secret("x" * 20)), transport=transport
-    )
+    return OrbitClient("http://127.0.0.1", Credentials(queue_id="a" * 32, token=Secret("x" * 20)), transport=transport)
 
 
 def test_only_the_key_of_an_occurrence_is_read() -> None:

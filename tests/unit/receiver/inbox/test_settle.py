@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from receiver.inbox.outcome import Applied, EventConflict, Outcome
+from receiver.inbox.policy import Again
 from receiver.inbox.settle import Undecided, settle
+from tests.support.processes.waiting import until
 from tests.support.receiver.scripted_store import (
     DENIED,
     DOUBT,
@@ -161,18 +163,16 @@ async def test_a_drain_that_has_begun_lets_the_call_end_and_adds_no_other() -> N
     assert (raised.value.outcome, raised.value.pause) == (Outcome.UNAVAILABLE, False)
 
 
-async def test_a_drain_cuts_the_wait_between_two_tries() -> None:
-    draining = asyncio.Event()
-    # Late tries are half a second apart at least; the drain comes long before any of those waits could end.
-    script = Scripted(*[LOCKED] * 40)
+async def test_a_drain_cuts_the_wait_between_two_tries(monkeypatch: pytest.MonkeyPatch) -> None:
+    draining, waits = asyncio.Event(), []
+    monkeypatch.setattr("receiver.inbox.settle.after", lambda *_, **__: waits.append(1) or Again(3_600.0))
+    script = Scripted(LOCKED, FIRST)
     task = asyncio.create_task(run(script, draining=draining))
-    async with asyncio.timeout(10):
-        while len(script.budgets) < 6:
-            await asyncio.sleep(0)
+    await until(lambda: waits != [])
     draining.set()
     with pytest.raises(Undecided):
         await task
-    assert len(script.budgets) == 6
+    assert len(script.budgets) == 1
 
 
 async def test_nothing_is_tried_again_after_the_machine_has_slept_through_the_lease(

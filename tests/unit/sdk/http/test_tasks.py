@@ -43,7 +43,7 @@ class Platform:
         self.known: set[str] = set()
         credentials = Credentials(queue_id=QUEUE, token=Secret("token-of-sixteen-characters"))
         self.client = OrbitClient(
-            "https://orbit.example",
+            "http://127.0.0.1",
             credentials,
             limits=Limits(**limits),
             transport=httpx.MockTransport(self.serve),

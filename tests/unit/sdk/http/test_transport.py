@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import logging
 from collections.abc import AsyncIterator, Callable
@@ -33,6 +34,7 @@ class Body(msgspec.Struct):
     text: str
 
 
+@functools.cache  # loading the system's certificates takes longer than a test
 def access(url: str) -> Access:
     return Access(Endpoint.parse(url), Credentials(queue_id="a" * 32, token=Secret(TOKEN)))
 
@@ -368,3 +370,4 @@ async def test_connections_from_before_a_suspension_are_not_used_again(monkeypat
         # The last call on the old connection has closed it.
         await asyncio.wait_for(asyncio.gather(*(one for one in accepted[:1] if one is not None)), 30)
         await http.close()
+        await asyncio.wait_for(accepted[1], 30)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from typing import TYPE_CHECKING, Any
 
 import httpx
@@ -20,7 +21,9 @@ from orbit.sdk import (
     TransportError,
     UnexpectedResult,
 )
-from orbit.sdk.http.waiting import HELD
+from orbit.sdk.http.waiting import FIRST_PAUSE_S, HELD
+from tests.support.processes.waiting import until
+from tests.support.timeouts import time_out
 from tests.unit.sdk.test_client import ID, QUEUE, TASK
 
 if TYPE_CHECKING:
@@ -177,10 +180,13 @@ async def test_a_result_of_another_type_is_an_exception_without_the_result(
 
 async def test_a_wait_survives_an_outage_and_ends_with_its_timeout(platform: Platform, client: OrbitClient) -> None:
     platform.failures = [lost, lambda: refused(503, "UNAVAILABLE")]
+    waiting = asyncio.create_task(client.task(ID).wait(timeout=1_000))
+    await until(lambda: platform.held == 1)
+    await time_out(1_000)
     with pytest.raises(TimeoutError):
-        await client.task(ID).wait(timeout=2)
+        await waiting
     assert platform.held == 0
-    assert len(platform.seen) >= 3
+    assert len(platform.seen) == 3
     platform.end("SUCCEEDED")
 
     assert await client.task(ID).result(timeout=WAIT_S) is None
@@ -214,8 +220,9 @@ async def test_a_node_that_answers_at_once_is_not_asked_without_a_pause(
     platform: Platform, client: OrbitClient
 ) -> None:
     platform.ended.set()  # it answers, but the task goes on
-
-    with pytest.raises(TimeoutError):
-        await client.task(ID).wait(timeout=0.5)
-
-    assert 1 <= len(platform.seen) <= 6
+    begun = time.monotonic()
+    waiting = asyncio.create_task(client.task(ID).wait(timeout=WAIT_S))
+    await until(lambda: len(platform.seen) >= 4)
+    assert time.monotonic() - begun >= (len(platform.seen) - 1) * FIRST_PAUSE_S > 0.1
+    platform.end("SUCCEEDED")
+    await waiting
