@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pymysql
 import pytest
 
 from orbit.server.run.startup import UnfitServer, check_server_of
 from receiver.startup import DatabaseRefused, check_at_start
 from receiver.upkeep.migrate import migrate
+from tests.support.processes.waiting import eventually
 
 RULE = "enable_early_lock_release"
 
@@ -30,9 +29,7 @@ async def test_a_migration_adds_its_table(receiver):
 async def test_early_lock_release_is_refused_unless_it_is_waived(receiver, monkeypatch, caplog):
     async def switch(value: str) -> None:
         await receiver.sql(f"ALTER SYSTEM SET {RULE} = '{value}'")
-        async with asyncio.timeout(10):
-            while (await receiver.sql(f"SHOW PARAMETERS LIKE '{RULE}'"))[0]["value"] != value:
-                await asyncio.sleep(0.05)
+        await eventually(lambda: receiver.sql(f"SHOW PARAMETERS LIKE '{RULE}'"), lambda rows: rows[0]["value"] == value)
 
     await switch("True")
     try:

@@ -6,11 +6,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.support.database.servers import ReceiverDSNs, receiver_accounts
+from tests.support.receiver.commands import Commands, commands
 from tests.support.receiver.process import receiver_variables, subscribe
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
     from pathlib import Path
 
+    from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
     from tests.support.receiver.bench import Bench
 
@@ -27,3 +31,18 @@ async def variables(
         dsn=receiver.dsns.run,
         subscription_id=await subscribe(api),
     )
+
+
+@pytest.fixture(scope="module")
+async def ran() -> AsyncIterator[Commands]:
+    """Runs commands of `receiver` that end by themselves."""
+    async with commands() as run:
+        yield run
+
+
+@pytest.fixture
+def other_dsns(mysql: MySQLServer) -> Iterator[ReceiverDSNs]:
+    """A second empty database with a receiver's accounts."""
+    database = mysql.create_database("other")
+    yield receiver_accounts(mysql, database)
+    mysql.drop_database(database)

@@ -2,13 +2,14 @@
 
 import asyncio
 import signal
+from contextlib import suppress
 
+import pymysql
 import pytest
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import not_found
 from orbit.server.services.events import subscriptions
@@ -16,9 +17,9 @@ from receiver import BindingRefused, Receiver
 from receiver.binding import bind
 from receiver.install import init
 from receiver.settings import load_consume
-from tests.support.database.servers import receiver_accounts
+from tests.support.database import admin
+from tests.support.receiver.bench import PATIENT
 from tests.support.receiver.business import TABLE, on_result
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -34,12 +35,9 @@ NAME = {"RECEIVER_NAME": "shop"}
 
 
 @pytest.fixture
-async def staging(mysql):
-    database = mysql.create_database("staging")
-    dsns = receiver_accounts(mysql, database)
-    await init(dsns.init)
-    yield dsns
-    mysql.drop_database(database)
+async def staging(other_dsns):
+    await init(other_dsns.init)
+    return other_dsns
 
 
 async def start(variables, handler=None, **given):
@@ -48,7 +46,7 @@ async def start(variables, handler=None, **given):
 
 
 async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_result(
-    variables, receiver, staging, api, platform_dsn
+    ran, variables, receiver, staging, api, platform_dsn
 ):
     await receiver.sql(TABLE)
     right, subscription_id = variables | NAME | HANDLER, variables["ORBIT_SUBSCRIPTION_ID"]
@@ -65,8 +63,7 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
         for answer in await ran(*commands, variables=settings):
             assert (answer.code, reason in f"{answer.out}{answer.said}") == (1, True), answer
         await cancelled_task(api)
-    with admin_cursor(staging.admin) as cursor:
-        cursor.execute("DROP TABLE receiver_state")
+    await admin.sql(staging.admin, "DROP TABLE receiver_state")
     with pytest.raises(BindingRefused, match="another database"):
         await start(elsewhere)
     assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
@@ -87,13 +84,12 @@ async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, re
         with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
             await start(variables)
         await start(variables | HANDLER)
-    with admin_cursor(staging.admin) as cursor:
-        rows = [tuple(row.values()) for row in await receiver.sql("SELECT * FROM dumped")]
-        cursor.executemany("INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", rows)
+    for row in await receiver.sql("SELECT * FROM dumped"):
+        await admin.sql(staging.admin, "INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", *row.values())
     await start(variables | HANDLER, dsn=staging.run.render())
 
 
-async def test_one_command_changes_the_binding(variables, staging):
+async def test_one_command_changes_the_binding(ran, variables, staging):
     await start(variables | HANDLER)
     demo, *others = await ran("demo", "doctor", "bind", "doctor", variables=variables)
     assert (demo.code, "uses a handler" in demo.said[-1]) == (1, True)
@@ -130,13 +126,13 @@ async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, ap
 
 @pytest.mark.long
 async def test_a_start_waits_for_a_first_binding_whose_commit_hangs(variables, receiver, api):
-    with admin_cursor(receiver.dsns.admin) as first:
-        first.execute("BEGIN")
+    async with admin.session(receiver.dsns.admin) as first:
+        await first.sql("BEGIN")
         row = (*load_consume(variables).scope.values(), "a" * 32)
-        first.execute("INSERT INTO receiver_state VALUES (%s, %s, 'database_id', %s, NOW())", row)
+        await first.sql("INSERT INTO receiver_state VALUES (%s, %s, 'database_id', %s, NOW())", *row)
         async with ReceiverProcess("consume", variables=variables) as process:
             await process.logged(lambda line: line.get("errno") == 1205)
-            first.execute("COMMIT")
+            await first.sql("COMMIT")
             await process.logged(message("consuming"))
     bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
     assert bound["database_id"] == "a" * 32
@@ -147,10 +143,10 @@ async def test_a_running_receiver_pauses_while_it_reaches_another_database(varia
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
         await receiver.sql(swap)
-        with admin_cursor(receiver.dsns.admin) as cursor:
-            cursor.execute("SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s", [receiver.dsns.run.user])
-            for (number,) in cursor.fetchall():
-                cursor.execute("KILL %s", [number])
+        sessions = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s"
+        for row in await receiver.sql(sessions, receiver.dsns.run.user):
+            with suppress(pymysql.OperationalError):  # the session has ended meanwhile
+                await receiver.sql("KILL %s", row["ID"])
         await cancelled_task(api)
         await process.logged(lambda line: "probes" in line and "is bound" in str(line.get("reason")))
         assert not await receiver.sql("SELECT 1 FROM receiver_inbox")
@@ -187,15 +183,15 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
     async def admit(transaction):
         checked.append(await session(transaction))
 
-    lanes = LanePool(receiver.dsns.run, 1, name="test")
+    lanes = LanePool(receiver.dsns.run, 1, PATIENT, name="test")
     try:
         lanes.hosts.admit = admit
-        assert [await lanes.read(session, budget_s=5) for _ in range(2)] == checked * 2
+        assert [await lanes.read(session, budget_s=30) for _ in range(2)] == checked * 2
     finally:
         await lanes.close()
 
 
-async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(variables, receiver, api, platform_dsn):
+async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(ran, variables, receiver, api, platform_dsn):
     await receiver.sql(TABLE)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     await cancelled_task(api)
@@ -204,8 +200,7 @@ async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(variab
     renamed = await ran("bind", "replay --missing", variables=variables | HANDLER | {"RECEIVER_NAME": "store"})
     assert [answer.code for answer in renamed] == [0, 0]
 
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("UPDATE subscriptions SET binding = NULL WHERE subscription_id = %s", [subscription_id])
+    await admin.sql(platform_dsn, "UPDATE subscriptions SET binding = NULL WHERE subscription_id = %s", subscription_id)
     (forgotten,) = await ran("replay --missing", variables=variables | HANDLER)
     assert (forgotten.code, "RECEIVER_NAME" in forgotten.said[-1]) == (1, True)
     assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}]

@@ -3,51 +3,31 @@
 from __future__ import annotations
 
 import signal
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.receiver.bench import Bench, bench
+from tests.support.platform.deliveries import end_leases
+from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
     message,
     outcome,
-    receiver_variables,
-    subscribe,
     until_deliveries,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from pathlib import Path
-
     from orbit.mysql.dsn import DSN
-    from tests.support.database.servers import ReceiverDSNs
-    from tests.support.platform.nodes import Api, Node
+    from tests.support.platform.nodes import Api
 
 EVENTS = 8
 
 
 @pytest.fixture
-async def receiver(receiver_dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
-    async with bench(receiver_dsns) as made:
-        yield made
-
-
-@pytest.fixture
-async def subscription_id(api: Api) -> str:
-    return await subscribe(api)
-
-
-@pytest.fixture
-def variables(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], subscription_id: str
-) -> dict[str, str]:
-    return receiver_variables(
-        tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
-    )
+def subscription_id(variables: dict[str, str]) -> str:
+    return variables["ORBIT_SUBSCRIPTION_ID"]
 
 
 @pytest.mark.long
@@ -63,6 +43,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
         await receiver.sql(f"REVOKE INSERT ON `{run.database}`.* FROM %s@'%%'", run.user)
         await cancelled_task(api)
         await process.logged(lambda line: line.get("paused") is True)
+        await end_leases(platform_dsn, subscription_id)
         await receiver.sql(f"GRANT INSERT ON `{run.database}`.* TO %s@'%%'", run.user)
         await process.logged(message("database available again"))
         await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED", within_s=60)
@@ -97,7 +78,7 @@ async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it
 ) -> None:
     async with ReceiverProcess("consume", variables=variables) as process:
         await cancelled_task(api)
-        await process.logged(outcome("applied"))
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
         before = await receiver.views()
         await receiver.sql(f"ALTER TABLE {table} ADD UNIQUE KEY too_much ({column})")
         for _ in range(EVENTS):
@@ -111,6 +92,7 @@ async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it
         assert {row["attempts"] for row in rows} <= {0, 1}
         assert [row["state"] for row in rows].count("ACKED") == 1
         assert await receiver.views() == before
+        await end_leases(platform_dsn, subscription_id)
         await receiver.sql(f"ALTER TABLE {table} DROP KEY too_much")
         await until_deliveries(
             platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}, within_s=90

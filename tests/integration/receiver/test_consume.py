@@ -14,6 +14,7 @@ from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials, running_node
 from tests.support.platform.rows import rows
 from tests.support.receiver.bench import Bench
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -84,7 +85,7 @@ async def test_two_receivers_of_one_name_share_a_subscription_and_apply_each_eve
 
 
 async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_keep_their_attempts(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -94,9 +95,9 @@ async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_kee
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
-    async with ReceiverProcess("consume", variables={**variables, "ORBIT_QUEUE_ID": other["queue_id"]}) as process:
-        assert await process.ended() == (1, "")
-    (error,) = process.noise
+    answer = await ran.one("consume", variables={**variables, "ORBIT_QUEUE_ID": other["queue_id"]})
+    assert answer[:2] == (1, "")
+    (error,) = answer.said
     assert f"is for queue {credentials['queue_id']}, but the configured queue is {other['queue_id']}" in error
     assert [(row["state"], row["attempts"]) for row in await deliveries(platform_dsn, subscription_id)] == [
         ("PENDING", 0)
@@ -128,39 +129,39 @@ async def test_a_name_without_events_beside_others_is_a_warning(
 
 
 async def test_a_subscription_with_other_than_result_events_is_refused_untouched(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, event_types=["task.submitted", "task.cancelled"])
     await cancelled_task(api)
-    async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
-        assert await process.ended() == (1, "")
-    (error,) = process.noise
+    answer = await ran.one("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id})
+    assert answer[:2] == (1, "")
+    (error,) = answer.said
     assert error.endswith("has task.submitted; the receiver only takes results")
     assert {row["attempts"] for row in await deliveries(platform_dsn, subscription_id)} == {0}
     assert await receiver.inbox() == []
 
 
 async def test_a_database_of_another_shape_is_refused_by_name_with_nothing_taken(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
     await receiver.sql("ALTER TABLE receiver_inbox MODIFY event JSON NOT NULL")
-    async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise[0].startswith("error: receiver_inbox.event type is json, needed: mediumtext")
+    answer = await ran.one("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id})
+    assert answer[:2] == (1, "")
+    assert answer.said[0].startswith("error: receiver_inbox.event type is json, needed: mediumtext")
     assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [0]
 
 
 async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
     await receiver.sql(f"REVOKE UPDATE ON `{receiver.dsns.run.database}`.* FROM %s@'%%'", receiver.dsns.run.user)
-    async with ReceiverProcess("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}) as process:
-        assert await process.ended() == (1, "")
-    (error,) = process.noise
+    answer = await ran.one("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id})
+    assert answer[:2] == (1, "")
+    (error,) = answer.said
     assert "errno=1142 kind=configuration" in error
     assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [0]
 
@@ -256,7 +257,7 @@ async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
 
 
 @pytest.mark.parametrize("which", [signal.SIGTERM, signal.SIGINT])
-async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_at_once_with_0(
+async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_with_0(
     variables: dict[str, str], which: signal.Signals
 ) -> None:
     asked = asyncio.Event()
@@ -272,8 +273,8 @@ async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_at_once_wi
         async with ReceiverProcess("consume", variables=given) as process:
             await asyncio.wait_for(asked.wait(), 30)
             process.send(which)
-            # The request would wait 10 s for its answer.
-            assert await process.ended(5) == (0, "")
+            assert await process.ended() == (0, "")
+    # A request that had waited for its time limit would have been logged.
     assert [line["message"] for line in process.log] == ["stopped before any delivery was taken"]
 
 

@@ -16,7 +16,9 @@ from receiver.inbox.outcome import Applied
 from receiver.settings import load
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import NAME, Bench
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import ReceiverProcess, deliveries, message, receiver_variables
+from tests.support.timeouts import timing_out
 from toxiproxy.common.faults import DropCommitOk, DropFrame, HoldCommit
 from toxiproxy.mysql.proxy import MySQLProxy
 from toxiproxy.websocket.relay import FrameRelay
@@ -45,13 +47,13 @@ async def subscriptions(platform: DSN, queue_id: str) -> list[dict[str, Any]]:
     return await named_rows(platform, "SELECT * FROM subscriptions WHERE queue_id = %s", queue_id)
 
 
-async def test_init_prints_its_line_once_and_fails_the_second_time(receiver_dsns: ReceiverDSNs) -> None:
+async def test_init_prints_its_line_once_and_fails_the_second_time(ran: Commands, receiver_dsns: ReceiverDSNs) -> None:
     variables = {"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()}
-    async with ReceiverProcess("init", variables=variables) as process:
-        assert await process.ended() == (0, INIT_LINE)
-    async with ReceiverProcess("init", variables=variables) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise == ["error: the table receiver_inbox already exists; run init only once for a database"]
+    answer = await ran.one("init", variables=variables)
+    assert answer[:2] == (0, INIT_LINE)
+    answer = await ran.one("init", variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said == ["error: the table receiver_inbox already exists; run init only once for a database"]
 
 
 async def test_every_printed_field_is_what_both_databases_hold(
@@ -82,12 +84,14 @@ async def test_every_printed_field_is_what_both_databases_hold(
     assert (view["last_event_id"], view["applied_events"]) == (row["event_id"], 1)
 
 
-async def test_a_second_demo_makes_new_identities_beside_the_first(receiver: Bench, variables: dict[str, str]) -> None:
+async def test_a_second_demo_makes_new_identities_beside_the_first(
+    ran: Commands, receiver: Bench, variables: dict[str, str]
+) -> None:
     tasks = []
     for _ in range(2):
-        async with ReceiverProcess("demo", variables=variables) as process:
-            code, out = await process.ended()
-        assert code == 0, (process.log, process.noise)
+        answer = await ran.one("demo", variables=variables)
+        code, out = answer[:2]
+        assert code == 0, (answer.log, answer.said)
         printed = LINES.fullmatch(out)
         assert printed is not None
         tasks.append(printed[1])
@@ -96,20 +100,20 @@ async def test_a_second_demo_makes_new_identities_beside_the_first(receiver: Ben
 
 
 async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
-    receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         armed = proxy.arm(DropCommitOk())
         through = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
-        async with ReceiverProcess("demo", variables={**variables, "ORBIT_RECEIVER_DSN": through.render()}) as process:
-            code, out = await process.ended()
+        answer = await ran.one("demo", variables={**variables, "ORBIT_RECEIVER_DSN": through.render()})
+        code, out = answer[:2]
         assert armed.fired
-    assert code == 0, (process.log, process.noise)
+    assert code == 0, (answer.log, answer.said)
     printed = LINES.fullmatch(out)
     assert printed is not None
     assert printed.groups()[1:] == ("CANCELLED", "true", "1", "1", "0", "false")
     assert (await receiver.view())["applied_events"] == 1
-    (unconfirmed,) = await process.logged(message("commit unconfirmed"))
+    (unconfirmed,) = filter(message("commit unconfirmed"), answer.log)
     assert unconfirmed["event_id"] == (await receiver.inbox())[0]["event_id"]
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
@@ -146,48 +150,37 @@ async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
 
 
 async def test_a_demo_without_tables_fails_before_it_makes_anything(
-    receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     await receiver.sql("DROP TABLE receiver_task_views")
-    async with ReceiverProcess("demo", variables=variables) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise == ["error: receiver_task_views is absent, needed: a table"]
+    answer = await ran.one("demo", variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said == ["error: receiver_task_views is absent, needed: a table"]
     assert await subscriptions(platform_dsn, credentials["queue_id"]) == []
 
 
-async def test_a_demo_has_20_s_and_its_consumer_5_s_to_stop(
-    variables: dict[str, str], monkeypatch: pytest.MonkeyPatch
+async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everything(
+    variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The demo has 20 s in all. What happens at the end of the 20 s is the next test's matter."""
-    waits: list[float | None] = []
+    waiting = asyncio.Event()
     stops: list[float] = []
-    wait, stop = asyncio.wait, EventConsumer.stop
+    stop = EventConsumer.stop
 
-    async def noted_wait(ends: Any, **given: Any) -> Any:
-        waits.append(given.get("timeout"))
-        return await wait(ends, **given)
+    class Forgetful(Demo):
+        async def submit_and_cancel(self) -> str:
+            waiting.set()
+            return new_id()
 
     async def noted_stop(consumer: EventConsumer, drain_s: float) -> None:
         stops.append(drain_s)
         await stop(consumer, drain_s)
 
-    monkeypatch.setattr("receiver.demo.asyncio.wait", noted_wait)
     monkeypatch.setattr(EventConsumer, "stop", noted_stop)
-    assert await demo(load(variables), asyncio.Event()) is not None
-    assert 20.0 in waits
+    async with timing_out(20, after=waiting):
+        with pytest.raises(DemoFailed, match="it did not finish within 20 s"):
+            await demo(load(variables), asyncio.Event(), kind=Forgetful)
+
     assert stops == [5.0]
-
-
-async def test_a_demo_whose_event_never_comes_ends_at_its_limit_and_leaves_everything(
-    variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    class Forgetful(Demo):
-        async def submit_and_cancel(self) -> str:
-            return new_id()
-
-    monkeypatch.setattr("receiver.demo.TOTAL_S", 1.0)
-    with pytest.raises(DemoFailed, match="it did not finish within 1 s"):
-        await demo(load(variables), asyncio.Event(), kind=Forgetful)
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert subscription["enabled"] == 1
 
@@ -221,16 +214,16 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
 
 
 async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
-    variables: dict[str, str], node: Node, receiver: Bench
+    ran: Commands, variables: dict[str, str], node: Node, receiver: Bench
 ) -> None:
     host, port = node.base_url.removeprefix("http://").split(":")
     async with FrameRelay(host, int(port)) as relay:
         armed = relay.arm(DropFrame("ack", answers="event.ack"))
         through = {**variables, "ORBIT_URL": f"http://127.0.0.1:{relay.port}"}
-        async with ReceiverProcess("demo", variables=through) as process:
-            assert await process.ended() == (1, "")
+        answer = await ran.one("demo", variables=through)
+        assert answer[:2] == (1, "")
         assert armed.fired
-    assert process.noise[-1] == "error: the ACK was not confirmed: 0 confirmed, 1 pending"
+    assert answer.said[-1] == "error: the ACK was not confirmed: 0 confirmed, 1 pending"
     assert (await receiver.view())["applied_events"] == 1
 
 
@@ -249,6 +242,7 @@ async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
     ],
 )
 async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
+    ran: Commands,
     receiver: Bench,
     variables: dict[str, str],
     credentials: dict[str, Any],
@@ -257,19 +251,19 @@ async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
     changes: dict[str, str],
     error: str,
 ) -> None:
-    async with ReceiverProcess(command, variables={**variables, **changes}) as process:
-        assert await process.ended() == (2, "")
-    (line,) = process.noise
+    answer = await ran.one(command, variables={**variables, **changes})
+    assert answer[:2] == (2, "")
+    (line,) = answer.said
     assert line.startswith(error)
     assert await subscriptions(platform_dsn, credentials["queue_id"]) == await receiver.inbox() == []
 
 
 async def test_no_output_holds_a_credential(
-    variables: dict[str, str], credentials: dict[str, Any], receiver: Bench
+    ran: Commands, variables: dict[str, str], credentials: dict[str, Any], receiver: Bench
 ) -> None:
-    async with ReceiverProcess("demo", "--log-level", "DEBUG", variables=variables) as process:
-        code, out = await process.ended()
-    assert code == 0, (process.log, process.noise)
-    everything = out + repr(process.log) + repr(process.noise)
+    answer = await ran.one("demo", "--log-level", "DEBUG", variables=variables)
+    code, out = answer[:2]
+    assert code == 0, (answer.log, answer.said)
+    everything = out + repr(answer.log) + repr(answer.said)
     assert credentials["token"] not in everything
     assert receiver.dsns.run.password not in everything

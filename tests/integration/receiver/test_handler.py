@@ -31,7 +31,7 @@ from tests.support.receiver.process import (
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator
     from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
@@ -132,7 +132,7 @@ async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench
 
     lane = orders.lane(orders.dsns.admin)
     holding = asyncio.create_task(lane.run(hold, budget_s=30))
-    await locked.wait()
+    await asyncio.wait_for(locked.wait(), 30)
     try:
         async with store_with(orders, unlucky) as store:
             with pytest.raises(NotCommitted) as error:
@@ -165,7 +165,7 @@ def test_a_name_that_is_no_handler_is_a_wrong_setting(name: str, reason: str) ->
 
 
 @pytest.fixture
-async def strict_gtid(orders: Bench) -> Iterator[None]:
+async def strict_gtid(orders: Bench) -> AsyncIterator[None]:
     """The server refuses transactions with tables that it cannot roll back, as by default from MySQL 9 on."""
     ((before,),) = (row.values() for row in await orders.sql("SELECT @@GLOBAL.enforce_gtid_consistency"))
     await orders.sql("SET GLOBAL enforce_gtid_consistency = ON")

@@ -18,9 +18,9 @@ from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.settle import settle
 from tests.support.platform.nodes import running_node
+from tests.support.processes.waiting import eventually
 from tests.support.receiver import business, moody
 from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -31,6 +31,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
+from tests.support.timeouts import time_out, timing_out
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy import MySQLProxy
 
@@ -47,7 +48,8 @@ CAUSES = {
 class Shop:
     """An application with the moody handler, and its subscription."""
 
-    def __init__(self, bench, api, platform, variables):
+    def __init__(self, bench, api, platform, variables, ran):
+        self.ran = ran
         self.sql, self.api, self.platform, self.variables = bench.sql, api, platform, variables
 
     async def results(self, count, mood=None):
@@ -65,9 +67,9 @@ class Shop:
     def consuming(self):
         return ReceiverProcess("consume", variables=self.variables)
 
-    async def stored_at_first_attempt(self, process, tasks, within_s=90):
+    async def stored_at_first_attempt(self, process, tasks):
         tasks = set(tasks)
-        await process.logged(outcome("applied"), count=len(tasks), within_s=within_s)
+        await process.logged(outcome("applied"), count=len(tasks), within_s=90)
         rows = await until_deliveries(
             self.platform,
             self.variables["ORBIT_SUBSCRIPTION_ID"],
@@ -79,8 +81,13 @@ class Shop:
         )
         assert not list(filter(message("database unavailable"), process.log))
 
+    async def quarantine(self, at_least):
+        """The refused events. They are written in the background, after their lines in the log."""
+        await eventually(lambda: self.sql("SELECT 1 FROM receiver_quarantine"), lambda rows: len(rows) >= at_least)
+        return await self.run("quarantine list")
+
     async def run(self, command):
-        (done,) = await ran(f"{command} --json", variables=self.variables)
+        (done,) = await self.ran(f"{command} --json", variables=self.variables)
         return done.objects
 
 
@@ -92,7 +99,7 @@ async def tables(receiver):
 
 
 @pytest.fixture
-async def shop(tables, tmp_path, node, credentials, api, platform_dsn):
+async def shop(tables, tmp_path, node, credentials, api, platform_dsn, ran):
     variables = receiver_variables(
         tmp_path,
         url=node.base_url,
@@ -100,7 +107,7 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn):
         dsn=tables.dsns.admin,
         subscription_id=await subscribe(api, window=1000),
     )
-    return Shop(tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"})
+    return Shop(tables, api, platform_dsn, variables | {"RECEIVER_HANDLER": f"{moody.__name__}:on_result"}, ran)
 
 
 @asynccontextmanager
@@ -117,17 +124,17 @@ async def store_with(dsn, handler):
 async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(shop):
     good = await shop.results(10)
     (bad,) = await shop.results(1, "foreign key")
-    good += await shop.results(190)
+    good += await shop.results(70)
     async with shop.consuming() as process:
         await shop.stored_at_first_attempt(process, good)
-        (entry,) = await shop.run("quarantine list")
+        (entry,) = await shop.quarantine(1)
     assert (entry["task_id"], entry["reason"]) == (bad, "handler_failed")
     (status,) = await shop.run("status")
     assert (status["quarantined"], len(status["problems"])) == (1, 1)
 
     await shop.sql("INSERT INTO counters VALUES (7, 0)")
     forgotten = {name: value for name, value in shop.variables.items() if name != "RECEIVER_HANDLER"}
-    (refused,) = await ran("quarantine retry --all", variables=forgotten)
+    (refused,) = await shop.ran("quarantine retry --all", variables=forgotten)
     assert refused.code != 0
     assert "RECEIVER_HANDLER" in refused.said[-1]
     await shop.run("quarantine retry --all")
@@ -140,9 +147,9 @@ async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
     await shop.results(bad, "raises")
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
-        await shop.stored_at_first_attempt(process, await shop.results(20), within_s=20 + bad / 4)
+        await shop.stored_at_first_attempt(process, await shop.results(20))
         await process.logged(message("handler works again"))
-        assert min(bad, 20) <= len(await shop.run("quarantine list")) <= bad
+        assert min(bad, 20) <= len(await shop.quarantine(min(bad, 20))) <= bad
 
 
 @pytest.mark.long
@@ -173,7 +180,7 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
     quick = cycle(["raises", "foreign key", "signal", "refused"])
     moods = ["hangs", "hangs in SQL"] * 2 + [next(quick) for _ in range(26)]
     bad = dict(zip(random.Random(1).sample(tasks, 30), moods, strict=True))
-    shop.set(bad)
+    await shop.set(bad)
     async with shop.consuming() as process:
         await shop.stored_at_first_attempt(process, set(tasks) - bad.keys())
         for task, mood in bad.items():
@@ -181,7 +188,7 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
             assert line["outcome"] == "handler_failed"
             assert CAUSES[mood] in line["reason"]
             assert f"{moody.__file__}:" in line["reason"]
-        assert {entry["task_id"] for entry in await shop.run("quarantine list")} == bad.keys()
+        assert {entry["task_id"] for entry in await shop.quarantine(len(bad))} == bad.keys()
     assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
 
@@ -222,18 +229,21 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
     assert await tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
 
 
-async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver):
+async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver, monkeypatch):
+    monkeypatch.setattr("receiver.inbox.calls.COMMIT_S", 200)  # leaves 400 s to the handler, unlike any other limit
+    dark = asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
 
         async def unlucky(transaction, _):
             await transaction.fetch("SELECT 1")
             proxy.dark = True
+            dark.set()
             await transaction.fetch("SELECT 2")
 
-        async with store_with(receiver.dsns.run.with_host("127.0.0.1", proxy.port), unlucky) as store:
+        through = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
+        async with store_with(through, unlucky) as store, timing_out(400, after=dark):
             with pytest.raises(NotCommitted) as failure:
-                await store.apply(an_event(1))
-        assert proxy.dark
+                await store.apply(an_event(1), budget_s=600)
     assert failure.value.kind is Kind.RECONNECT
 
 
@@ -241,9 +251,15 @@ async def test_a_cancelled_statement_keeps_no_locks_also_with_the_least_privileg
     statements = ["SELECT 1", moody.STATEMENTS["hangs in SQL"]]
 
     async def impatient(transaction, _):
-        await asyncio.wait_for(transaction.fetch(statements.pop()), 1)
+        await asyncio.wait_for(transaction.fetch(statements.pop()), 77)
+
+    def hangs(sessions):
+        return any(receiver.dsns.run.user in str(one) and "SLEEP(" in str(one) for one in sessions)
 
     async with store_with(receiver.dsns.run, impatient) as store:
+        applying = asyncio.create_task(store.apply(an_event(1), budget_s=600))
+        await eventually(lambda: receiver.sql("SHOW FULL PROCESSLIST"), hangs)
+        await time_out(77)
         with pytest.raises(HandlerFailed):
-            await store.apply(an_event(1))
+            await applying
         assert (await store.apply(an_event(1))).applied

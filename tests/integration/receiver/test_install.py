@@ -5,23 +5,20 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
-from orbit.sandbox import RECEIVER_RUN_PRIVILEGES
-from orbit.sandbox.mysql.server import admin_cursor
 from receiver.inbox.schema import ddl, schema_sql
 from receiver.install import InstallRefused, init
-from tests.support.database.servers import receiver_accounts
-from tests.support.receiver.bench import Bench, bench
-from tests.support.receiver.process import ReceiverProcess
+from tests.support.database import admin
+from tests.support.receiver.bench import Bench
+from tests.support.receiver.commands import Commands
 from tests.support.wire.events import an_event
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from orbit.sandbox import MySQLServer
     from tests.support.database.servers import ReceiverDSNs
 
 COLUMNS = """
@@ -35,14 +32,8 @@ KEYS = """
 """
 
 
-def rows(dsn: DSN, text: str) -> list[tuple[Any, ...]]:
-    with admin_cursor(dsn) as cursor:
-        cursor.execute(text)
-        return list(cursor.fetchall())
-
-
-def tables_of(dsn: DSN) -> set[str]:
-    return {row[0] for row in rows(dsn, "SHOW TABLES")}
+async def tables_of(dsn: DSN) -> set[str]:
+    return {row[0] for row in await admin.sql(dsn, "SHOW TABLES")}
 
 
 FURTHER = {"receiver_quarantine", "receiver_state"}
@@ -53,15 +44,15 @@ async def test_init_makes_two_tables_of_seventeen_commented_columns_and_further_
     receiver_dsns: ReceiverDSNs,
 ) -> None:
     assert await init(receiver_dsns.init) == 0
-    assert tables_of(receiver_dsns.admin) == ALL_TABLES
-    comments = rows(
+    assert await tables_of(receiver_dsns.admin) == ALL_TABLES
+    comments = await admin.sql(
         receiver_dsns.admin,
         "SELECT TABLE_NAME, COLUMN_COMMENT FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()",
     )
     assert sum(table not in FURTHER for table, _ in comments) == 17
     assert all(re.search(r"[\u4e00-\u9fff]{4}", comment) for _, comment in comments)
     assert len({comment for _, comment in comments}) == len(comments)
-    assert rows(
+    assert await admin.sql(
         receiver_dsns.admin,
         "SELECT COUNT(*) FROM information_schema.TABLE_CONSTRAINTS"
         " WHERE TABLE_SCHEMA = DATABASE() AND CONSTRAINT_TYPE = 'FOREIGN KEY'",
@@ -70,7 +61,7 @@ async def test_init_makes_two_tables_of_seventeen_commented_columns_and_further_
 
 async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver_dsns: ReceiverDSNs) -> None:
     await init(receiver_dsns.init)
-    columns = {(row[0], row[1]): row for row in rows(receiver_dsns.admin, COLUMNS)}
+    columns = {(row[0], row[1]): row for row in await admin.sql(receiver_dsns.admin, COLUMNS)}
     for (table, name), row in columns.items():
         column_type, collation = row[5], row[7]
         if table in FURTHER:
@@ -84,7 +75,7 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
         else:
             assert column_type.startswith("varchar("), (table, name)
             assert collation == "utf8mb4_0900_bin", (table, name)
-    assert [row[1:4] for row in rows(receiver_dsns.admin, KEYS) if row[1] not in {"by_task", "by_time"}] == [
+    assert [row[1:4] for row in await admin.sql(receiver_dsns.admin, KEYS) if row[1] not in {"by_task", "by_time"}] == [
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "event_id"),
@@ -110,11 +101,10 @@ def test_schema_sql_says_first_where_the_platforms_tables_are_and_holds_two_stat
 
 async def test_a_second_init_is_refused_and_changes_nothing(receiver_dsns: ReceiverDSNs) -> None:
     await init(receiver_dsns.init)
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute("ALTER TABLE receiver_task_views COMMENT 'as it was'")
+    await admin.sql(receiver_dsns.admin, "ALTER TABLE receiver_task_views COMMENT 'as it was'")
     with pytest.raises(InstallRefused, match="receiver_inbox already exists"):
         await init(receiver_dsns.init)
-    (comment,) = rows(
+    (comment,) = await admin.sql(
         receiver_dsns.admin,
         "SELECT TABLE_COMMENT FROM information_schema.TABLES"
         " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_task_views'",
@@ -144,28 +134,27 @@ async def test_of_two_inits_at_once_one_makes_the_tables_and_the_other_is_refuse
     assert 0 in answers
     assert str(refused) == "the table receiver_inbox already exists; run init only once for a database"
     assert refused.__cause__ is None
-    assert tables_of(receiver_dsns.admin) == ALL_TABLES
+    assert await tables_of(receiver_dsns.admin) == ALL_TABLES
 
 
 async def test_the_second_table_alone_is_refused_before_the_first_is_made(receiver_dsns: ReceiverDSNs) -> None:
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute("CREATE TABLE receiver_task_views (a INT PRIMARY KEY)")
+    await admin.sql(receiver_dsns.admin, "CREATE TABLE receiver_task_views (a INT PRIMARY KEY)")
     with pytest.raises(InstallRefused, match="receiver_task_views already exists"):
         await init(receiver_dsns.init)
-    assert tables_of(receiver_dsns.admin) == {"receiver_task_views"}
+    assert await tables_of(receiver_dsns.admin) == {"receiver_task_views"}
 
 
 async def test_a_platforms_database_is_refused_before_any_ddl(platform_dsn: DSN) -> None:
     with pytest.raises(InstallRefused, match="has the platform's tables"):
         await init(platform_dsn)
-    assert not tables_of(platform_dsn) & ALL_TABLES
+    assert not await tables_of(platform_dsn) & ALL_TABLES
 
 
 async def test_init_without_create_is_a_matter_of_configuration(receiver_dsns: ReceiverDSNs) -> None:
     with pytest.raises(NotCommitted) as raised:
         await init(receiver_dsns.run)
     assert (raised.value.errno, raised.value.kind) == (1142, Kind.CONFIGURATION)
-    assert tables_of(receiver_dsns.admin) == set()
+    assert await tables_of(receiver_dsns.admin) == set()
 
 
 async def test_foreign_keys_on_or_to_the_tables_are_seen_by_an_account_that_may_only_create(
@@ -177,38 +166,33 @@ async def test_foreign_keys_on_or_to_the_tables_are_seen_by_an_account_that_may_
         " (consumer_name, queue_id, event_id))"
     )
     monkeypatch.setattr("receiver.install.ddl", lambda: (*ddl(), referring))
-    with admin_cursor(receiver_dsns.admin) as cursor:
-        cursor.execute(f"GRANT REFERENCES ON `{receiver_dsns.init.database}`.* TO %s@'%%'", (receiver_dsns.init.user,))
+    await admin.sql(
+        receiver_dsns.admin,
+        f"GRANT REFERENCES ON `{receiver_dsns.init.database}`.* TO %s@'%%'",
+        receiver_dsns.init.user,
+    )
     assert await init(receiver_dsns.init) == 1
 
 
 @pytest.mark.parametrize(("host", "warnings"), [("127.0.0.1", 0), ("0.0.0.0", 1)])
 async def test_a_database_in_plain_text_beyond_loopback_is_warned_of_once(
-    receiver_dsns: ReceiverDSNs, host: str, warnings: int
+    ran: Commands, receiver_dsns: ReceiverDSNs, host: str, warnings: int
 ) -> None:
     # 0.0.0.0 leads to this machine as well, but nothing says that it must.
     dsn = receiver_dsns.init.with_host(host, receiver_dsns.init.hosts[0][1])
-    async with ReceiverProcess("init", variables={"ORBIT_RECEIVER_DSN": dsn.render()}) as process:
-        assert await process.ended() == (0, "receiver_schema_initialized=true foreign_keys=0\n")
-    exposed = [line for line in process.log if line["message"] == "database connection exposed"]
+    answer = await ran.one("init", variables={"ORBIT_RECEIVER_DSN": dsn.render()})
+    assert answer[:2] == (0, "receiver_schema_initialized=true foreign_keys=0\n")
+    exposed = [line for line in answer.log if line["message"] == "database connection exposed"]
     assert [line["level"] for line in exposed] == ["warning"] * warnings
 
 
-async def test_the_run_time_account_needs_three_privileges_on_two_tables_and_no_more(mysql: MySQLServer) -> None:
-    database = mysql.create_database("privileges")
-    accounts = receiver_accounts(mysql, database)
-    async with bench(accounts) as receiver:
-        account = mysql.create_account(database, RECEIVER_RUN_PRIVILEGES)
-        with admin_cursor(database.admin) as cursor:
-            cursor.execute(f"REVOKE ALL ON `{database.name}`.* FROM %s@'%%'", (account.user,))
-            for table in ("receiver_inbox", "receiver_task_views"):
-                cursor.execute(f"GRANT SELECT, INSERT, UPDATE ON `{database.name}`.{table} TO %s@'%%'", (account.user,))
-        await _use_every_statement(receiver, account)
-    mysql.drop_database(database)
+async def test_the_run_time_account_needs_three_privileges_on_two_tables_and_no_more(receiver: Bench) -> None:
+    run = receiver.dsns.run
+    await receiver.sql(f"REVOKE ALL ON `{run.database}`.* FROM %s@'%%'", run.user)
+    for table in ("receiver_inbox", "receiver_task_views"):
+        await receiver.sql(f"GRANT SELECT, INSERT, UPDATE ON `{run.database}`.{table} TO %s@'%%'", run.user)
 
-
-async def _use_every_statement(receiver: Bench, account: DSN) -> None:
-    store = receiver.store(dsn=account)
+    store = receiver.store()
     answers = [
         await store.apply(an_event(1, version=2)),
         await store.apply(an_event(2, version=1)),

@@ -21,7 +21,6 @@ from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows
 from tests.support.processes.shell import Shell
 from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, outcome, receiver_variables, subscribe
 from tests.support.sdk.runners import quick, running
 
@@ -49,7 +48,7 @@ async def nothing(tx, event):
 
 
 async def test_an_order_gets_an_early_result_and_that_of_a_retry(
-    tmp_path, node, api, client, credentials, receiver, platform_dsn
+    ran, tmp_path, node, api, client, credentials, receiver, platform_dsn
 ):
     await receiver.sql("CREATE TABLE orders (name VARCHAR(128) PRIMARY KEY, state TEXT, task_id TEXT)")
     await receiver.sql("INSERT INTO orders VALUES (%s, 'NEW', NULL)", KEY)

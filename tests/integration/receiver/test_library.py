@@ -13,13 +13,14 @@ import pytest
 import structlog
 from starlette.applications import Starlette
 
+from orbit.protocol.limits import Limits
 from orbit.sdk import Credentials, HTTPError, InvalidConfiguration, OrbitError
 from receiver import Receiver
 from receiver.startup import DatabaseRefused
 from receiver.testing import apply, make_event
 from tests.support.database.admin import named_rows
-from tests.support.platform.nodes import Api, fresh_credentials
-from tests.support.processes.waiting import eventually
+from tests.support.platform.nodes import Api, fresh_credentials, running_node
+from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import business, library
 from tests.support.receiver.process import cancelled_task, subscribe
 
@@ -51,8 +52,7 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
 
     async def until_the_drain(transaction, event):
         called.set()
-        while "draining" not in await second.problems():
-            await asyncio.sleep(0.01)
+        await eventually(second.problems, lambda problems: "draining" in problems)
         await business.on_result(transaction, event)
 
     other = await fresh_credentials(platform_dsn)
@@ -119,14 +119,17 @@ async def test_a_cancelled_start_closes_its_connection(variables):
 
 
 async def test_a_later_fatal_error_is_reported_and_raised(variables, credentials, platform_dsn):
-    async with asyncio.timeout(40), Receiver(variables=variables) as watched:
-        unwatched = await Receiver(variables=variables).__aenter__()
+    async with (
+        running_node(platform_dsn, limits=Limits(credential_check_s=0.1)) as node,
+        asyncio.timeout(60),
+        Receiver(url=node.base_url, variables=variables) as watched,
+    ):
+        unwatched = await Receiver(url=node.base_url, variables=variables).__aenter__()
         revoke = "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = %s"
         await named_rows(platform_dsn, revoke, credentials["credential_id"])
         with pytest.raises(OrbitError):
             await watched.wait()
-        while unwatched.running:
-            await asyncio.sleep(0.02)
+        await until(lambda: not unwatched.running)
         assert "revoked" in (await unwatched.problems())["receiver"]
         with pytest.raises(OrbitError):
             await unwatched.__aexit__(None, None, None)
@@ -156,9 +159,13 @@ def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
 
 
 async def test_the_pages_test_passes_in_a_database_without_our_tables(page, receiver_dsns):
-    with library.engine_of(receiver_dsns.admin).connect() as connection:
-        connection.exec_driver_sql("CREATE TABLE invoices (task_id CHAR(32), total DECIMAL(10, 2))")
-        await page["test_an_invoice_is_stored_once"](receiver_dsns.admin.render(), connection)
+    def on_its_own_loop():
+        """The page's test reads through a blocking connection."""
+        with library.engine_of(receiver_dsns.admin).connect() as connection:
+            connection.exec_driver_sql("CREATE TABLE invoices (task_id CHAR(32), total DECIMAL(10, 2))")
+            asyncio.run(page["test_an_invoice_is_stored_once"](receiver_dsns.admin.render(), connection))
+
+    await asyncio.to_thread(on_its_own_loop)
 
 
 async def test_a_tested_handler_shows_its_own_exception_and_leaves_nothing(receiver):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import httpx
 import pytest
@@ -22,43 +22,31 @@ from receiver.tally import Tally
 from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import NAME
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     message,
     outcome,
-    receiver_variables,
-    subscribe,
 )
 from tests.support.wire.events import QUEUE, an_event, an_id
 from tests.support.wire.flood import flood
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.support.receiver.bench import Bench
 
 
 @pytest.fixture
-async def variables(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api
-) -> dict[str, str]:
-    subscription_id = await subscribe(api)
-    given = receiver_variables(
-        tmp_path,
-        url=node.base_url,
-        credentials=credentials,
-        dsn=receiver.dsns.run,
-        subscription_id=subscription_id,
-    )
-    return {**given, "RECEIVER_HTTP": "127.0.0.1:0"}
+def variables(variables: dict[str, str]) -> dict[str, str]:
+    return {**variables, "RECEIVER_HTTP": "127.0.0.1:0"}
 
 
 async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables: dict[str, str], api: Api) -> None:
     for _ in range(5):
         await cancelled_task(api)
-    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient() as client:
+    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
         (line,) = await process.logged(message("monitoring"))
         client.base_url = f"http://{line['address']}"
         await process.logged(outcome("applied"), count=5)
@@ -77,9 +65,7 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         assert metrics.families("receiver_") == documented("receiver_")
 
         await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
-        async with asyncio.timeout(30):
-            while (answer := await client.get("/readyz")).status_code == 200:
-                await asyncio.sleep(0.05)
+        answer = await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code != 200)
         assert answer.json()["checks"]["database"] == "a table or a column is missing (error 1146)"
         assert (await client.get("/livez")).status_code == 200
 
@@ -89,15 +75,13 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         assert Scraped((await client.get("/metrics")).text)["receiver_outage"] == 1
         await receiver.sql("RENAME TABLE elsewhere TO receiver_inbox")
         await process.logged(message("database available again"))
-        async with asyncio.timeout(30):
-            while (await client.get("/readyz")).status_code != 200:
-                await asyncio.sleep(0.05)  # the last answer of the database counts for a second
+        await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code == 200)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
 
 
 async def test_silent_connections_keep_nobody_out(receiver: Bench, variables: dict[str, str], api: Api) -> None:
-    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient() as client:
+    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(message("consuming"))
         address = parse_address(line["address"])
@@ -148,15 +132,17 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
     assert metrics["receiver_oldest_unconfirmed_seconds"] > 0
 
 
-async def test_an_address_in_use_ends_it_before_it_takes_anything(variables: dict[str, str], node: Node) -> None:
+async def test_an_address_in_use_ends_it_before_it_takes_anything(
+    ran: Commands, variables: dict[str, str], node: Node
+) -> None:
     taken = node.base_url.removeprefix("http://")
-    async with ReceiverProcess("consume", "--http", taken, variables=variables) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise == [f"error: cannot listen on {taken}: Address already in use"]
+    answer = await ran.one("consume", "--http", taken, variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said == [f"error: cannot listen on {taken}: Address already in use"]
 
 
-async def test_an_address_without_a_host_is_a_usage_error(variables: dict[str, str]) -> None:
-    async with ReceiverProcess("consume", "--http", ":9464", variables=variables) as process:
-        assert await process.ended() == (2, "")
-    assert process.noise[-1].startswith("Error: Invalid value for '--http'")
-    assert process.noise[-1].endswith("must be HOST:PORT")
+async def test_an_address_without_a_host_is_a_usage_error(ran: Commands, variables: dict[str, str]) -> None:
+    answer = await ran.one("consume", "--http", ":9464", variables=variables)
+    assert answer[:2] == (2, "")
+    assert answer.said[-1].startswith("Error: Invalid value for '--http'")
+    assert answer.said[-1].endswith("must be HOST:PORT")

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import signal
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.receiver.bench import Bench
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -33,12 +33,10 @@ async def narrow(platform: DSN, credentials: dict[str, Any], permissions: frozen
     """Make another credential on the same names, with these permissions alone."""
     names = {name: credentials[name] for name in ("application", "namespace", "environment", "queue")}
     made = await fresh_credentials(platform, **names)
-    with admin_cursor(platform) as cursor:
-        changed = cursor.execute(
-            "UPDATE credentials SET permissions = %s WHERE token_sha256 = %s",
-            (" ".join(sorted(permissions)), hashlib.sha256(made["token"].encode()).hexdigest()),
-        )
-    assert changed == 1
+    change = "UPDATE credentials SET permissions = %s WHERE credential_id = %s"
+    async with admin.session(platform) as session:
+        await session.sql(change, " ".join(sorted(permissions)), made["credential_id"])
+        assert session.cursor.rowcount == 1
     return made
 
 
@@ -59,7 +57,14 @@ async def test_two_permissions_are_enough_to_consume(
 
 @pytest.mark.parametrize("missing", sorted(CONSUME))
 async def test_consume_without_one_of_its_permissions_ends_with_1_and_takes_nothing(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN, missing: str
+    ran: Commands,
+    tmp_path: Path,
+    receiver: Bench,
+    node: Node,
+    credentials: dict[str, Any],
+    api: Api,
+    platform_dsn: DSN,
+    missing: str,
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -67,30 +72,35 @@ async def test_consume_without_one_of_its_permissions_ends_with_1_and_takes_noth
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
-    async with ReceiverProcess("consume", variables=variables) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise[-1].startswith("error: HTTP 403 PERMISSION_DENIED")
+    answer = await ran.one("consume", variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said[-1].startswith("error: HTTP 403 PERMISSION_DENIED")
     (row,) = await until_deliveries(platform_dsn, subscription_id, lambda rows: len(rows) == 1)
     assert (row["state"], row["attempts"]) == ("PENDING", 0)
 
 
 async def test_five_permissions_are_enough_for_the_demo(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands, tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     narrowed = await narrow(platform_dsn, credentials, DEMO)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run)
-    async with ReceiverProcess("demo", variables=variables) as process:
-        code, _ = await process.ended()
-    assert code == 0, (process.log, process.noise)
+    answer = await ran.one("demo", variables=variables)
+    assert answer.code == 0, answer
 
 
 @pytest.mark.parametrize("missing", ["events:consume", "events:manage", "tasks:cancel", "tasks:submit"])
 async def test_the_demo_without_one_of_its_permissions_ends_with_1_and_prints_nothing(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], platform_dsn: DSN, missing: str
+    ran: Commands,
+    tmp_path: Path,
+    receiver: Bench,
+    node: Node,
+    credentials: dict[str, Any],
+    platform_dsn: DSN,
+    missing: str,
 ) -> None:
     narrowed = await narrow(platform_dsn, credentials, DEMO - {missing})
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run)
-    async with ReceiverProcess("demo", variables=variables) as process:
-        assert await process.ended() == (1, "")
-    assert process.noise[-1].startswith("error: HTTP 403 PERMISSION_DENIED")
+    answer = await ran.one("demo", variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said[-1].startswith("error: HTTP 403 PERMISSION_DENIED")
     assert await receiver.inbox() == []

@@ -15,6 +15,7 @@ import pytest
 
 from orbit.sandbox.mysql.server import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES, admin_cursor
 from tests.support.checkout import ROOT
+from tests.support.database import admin
 from tests.support.receiver.process import WAIT_S, cancelled_task, receiver_variables
 
 if TYPE_CHECKING:
@@ -90,29 +91,30 @@ async def test_a_stranger_gets_a_running_receiver(
             consuming.kill()
             await consuming.wait()
     assert consuming.returncode == 0
-    with admin_cursor(database.admin) as cursor:
-        cursor.execute("SELECT task_id, state FROM results.receiver_task_views")
-        assert list(cursor.fetchall()) == [(task_id, "CANCELLED")]
+    stored = await admin.sql(database.admin, "SELECT task_id, state FROM results.receiver_task_views")
+    assert stored == [(task_id, "CANCELLED")]
 
 
-async def test_the_readme_puts_a_result_into_ones_own_table_and_brings_it_back(
-    tmp_path, node, credentials, mysql, request
-):
+@pytest.fixture
+def dsn(mysql):
     shop = mysql.create_database("shop")
-    request.addfinalizer(lambda: mysql.drop_database(shop))
-    dsn = mysql.create_account(shop, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE"))
+    yield mysql.create_account(shop, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE"))
+    mysql.drop_database(shop)
+
+
+async def test_the_readme_puts_a_result_into_ones_own_table_and_brings_it_back(tmp_path, node, credentials, dsn):
     blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     _, handler, _, create, consume, restore, repair = blocks
 
-    def states_after(statements=""):
-        with admin_cursor(dsn) as cursor:
-            for statement in (*statements.splitlines(), "SELECT state FROM orders"):
-                cursor.execute(statement)
-            return [state for (state,) in cursor.fetchall()]
+    async def states_after(statements=""):
+        async with admin.session(dsn) as session:
+            for statement in statements.splitlines():
+                await session.sql(statement)
+            return [state for (state,) in await session.sql("SELECT state FROM orders")]
 
     (tmp_path / "shop.py").write_text(handler)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    assert states_after(create) == ["NEW"]
+    assert await states_after(create) == ["NEW"]
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn)
     # One shell, as for the reader. It waits for a line before the Ctrl-C, and for another before the repair.
     script = f"{consume.strip()} &\nread; kill $!; wait $!; echo paused >&2; read\n{repair}echo repaired >&2"
@@ -133,13 +135,13 @@ async def test_the_readme_puts_a_result_into_ones_own_table_and_brings_it_back(
 
     try:
         await said(b"event applied")
-        assert states_after() == ["SUCCEEDED"]
+        assert await states_after() == ["SUCCEEDED"]
         process.stdin.write(b"\n")
         await said(b"paused\n")
-        assert states_after(restore) == ["NEW"]
+        assert await states_after(restore) == ["NEW"]
         process.stdin.write(b"\n")
         await said(b"repaired\n")
-        assert states_after() == ["SUCCEEDED"]
+        assert await states_after() == ["SUCCEEDED"]
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)

@@ -1,6 +1,7 @@
 """What commands read does not grow with the inbox, and tables without the indexes give the same answers."""
 
-from contextlib import closing, contextmanager
+import asyncio
+from contextlib import asynccontextmanager, closing
 from unittest.mock import patch
 
 from orbit.mysql.statement import Statement
@@ -15,26 +16,27 @@ from receiver.reprocess.index import Index
 from receiver.reprocess.run import Run
 from receiver.settings import load_consume
 from receiver.testing import make_event
+from tests.support.database import admin
 
 TASK = "c" * 32
 
 
-@contextmanager
-def examined(receiver, counts, name):
+@asynccontextmanager
+async def examined(receiver, counts, name):
     """Repeat the block's SELECTs of the two tables in a session whose counters can be read."""
     with patch.object(Statement, "sql", autospec=True, side_effect=Statement.sql) as sent:
         yield
-    with admin_cursor(receiver.dsns.admin) as cursor:
-        for text in (Statement.sql(*call.args).decode() for call in sent.call_args_list):
+    texts = [Statement.sql(*call.args).decode() for call in sent.call_args_list]
+    async with admin.session(receiver.dsns.admin) as session:
+        for text in texts:
             if text.startswith("SELECT") and (" receiver_inbox" in text or " receiver_task_views" in text):
-                before = reads(cursor)
-                cursor.execute(text)
-                counts[name] = counts.get(name, 0) + reads(cursor) - before
+                before = await reads(session)
+                await session.sql(text)
+                counts[name] = counts.get(name, 0) + await reads(session) - before
 
 
-def reads(cursor):
-    cursor.execute("SHOW SESSION STATUS LIKE 'Handler_read%'")
-    return sum(int(value) for _, value in cursor.fetchall())
+async def reads(session):
+    return sum(int(value) for _, value in await session.sql("SHOW SESSION STATUS LIKE 'Handler_read%'"))
 
 
 async def nothing(transaction, event):
@@ -68,24 +70,23 @@ async def test_the_cost_follows_the_work(receiver, variables):
         counts = {}
         await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
         look = Look(lane, **settings.scope)
-        with examined(receiver, counts, "rebuild-view"):
-            async with Reader(settings.dsn, task_id=TASK) as reader:
-                await rebuild(reader, lane, *await reader.scopes())
+        async with examined(receiver, counts, "rebuild-view"), Reader(settings.dsn, task_id=TASK) as reader:
+            await rebuild(reader, lane, *await reader.scopes())
         assert (await look.view(TASK))[1:4] == (2, late.event_id, 2)
-        with examined(receiver, counts, "status"):
+        async with examined(receiver, counts, "status"):
             assert (await collect(settings, None))["stored_last_24_h"] == 2
-        with examined(receiver, counts, "tail"):
+        async with examined(receiver, counts, "tail"):
             assert [one.event_id for one in (await Tail(look).next(1))[0]] == [late.event_id]
         with closing(Index()) as index:
             run = Run(lane, index, settings.scope, name, nothing)
             await run.read_inbox((await run.begin()).begun, lambda _: None)
-            with examined(receiver, counts, "reprocess"):
+            async with examined(receiver, counts, "reprocess"):
                 assert (await run.step()).processed
         return counts
 
-    grow(400)
+    await asyncio.to_thread(grow, 400)
     small = await measure("small")
-    grow(1200)
+    await asyncio.to_thread(grow, 1200)
     large = await measure("large")
     assert all(large[name] <= small[name] + 20 for name in small), (small, large)
     await receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")

@@ -100,7 +100,7 @@ async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiv
 async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_of_its_settings(
     own_mysql: MySQLServer,
 ) -> None:
-    accounts = receiver_accounts(own_mysql, own_mysql.create_database("receiver"))
+    accounts = await asyncio.to_thread(lambda: receiver_accounts(own_mysql, own_mysql.create_database("receiver")))
     async with bench(accounts) as receiver:
         await check_at_start(receiver.lane())
         await receiver.sql(

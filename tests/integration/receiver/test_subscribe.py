@@ -6,6 +6,7 @@ import signal
 from typing import TYPE_CHECKING, Any
 
 from orbit.sdk import RESULT_EVENT_TYPES
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -20,23 +21,16 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
 
 
-async def init(*options: str, variables: dict[str, str]) -> tuple[int, str, list[str]]:
-    """Run `receiver init`. Return the exit code, stdout, and the lines for people."""
-    async with ReceiverProcess("init", *options, variables=variables) as process:
-        code, out = await process.ended()
-    return code, out, process.noise
-
-
 async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, receiver_dsns: ReceiverDSNs
+    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, receiver_dsns: ReceiverDSNs
 ) -> None:
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.init)
 
-    nobody = await init("--subscribe", variables=variables | {"ORBIT_URL": "http://127.0.0.1:1"})
-    first = await init("--subscribe", variables=variables)
-    again = await init("--subscribe", variables=variables)
-    other = await init("--subscribe", variables=variables | {"RECEIVER_NAME": "search"})
-    without = await init(variables=variables)
+    nobody = await ran.one("init", "--subscribe", variables=variables | {"ORBIT_URL": "http://127.0.0.1:1"})
+    first = await ran.one("init", "--subscribe", variables=variables)
+    again = await ran.one("init", "--subscribe", variables=variables)
+    other = await ran.one("init", "--subscribe", variables=variables | {"RECEIVER_NAME": "search"})
+    without = await ran.one("init", variables=variables)
 
     assert nobody[:2] == (1, "receiver_schema_initialized=true foreign_keys=0\n")
     assert nobody[2][-1].startswith("error: cannot connect")
@@ -63,18 +57,18 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
     assert line["task_id"] == task_id
 
 
-async def test_init_keeps_a_small_window_and_says_how_to_widen_it(tmp_path, node, credentials, api, receiver_dsns):
+async def test_init_keeps_a_small_window_and_says_how_to_widen_it(ran, tmp_path, node, credentials, api, receiver_dsns):
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.init)
     made = await api.subscribe(f"receiver.old.{api.queue_id}", event_types=sorted(RESULT_EVENT_TYPES), window=64)
 
-    code, _, said = await init("--subscribe", variables=variables | {"RECEIVER_NAME": "old"})
+    code, _, said, _ = await ran.one("init", "--subscribe", variables=variables | {"RECEIVER_NAME": "old"})
 
     assert (code, (await api.http.get("/v1/subscriptions")).json()["subscriptions"]) == (0, [made.json()])
     assert f"orbit sub window {made.json()['subscription_id']} 1000" in "".join(said)
 
 
-async def test_init_alone_says_where_a_subscription_comes_from(receiver_dsns: ReceiverDSNs) -> None:
-    code, out, said = await init(variables={"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()})
+async def test_init_alone_says_where_a_subscription_comes_from(ran: Commands, receiver_dsns: ReceiverDSNs) -> None:
+    code, out, said, _ = await ran.one("init", variables={"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()})
 
     assert (code, out) == (0, "receiver_schema_initialized=true foreign_keys=0\n")
     assert "receiver init --subscribe" in said[-1]

@@ -16,6 +16,7 @@ from receiver.inbox.groups import GroupedStore
 from receiver.inbox.store import Store
 from receiver.install import init
 from tests.support.database import admin
+from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.company import STRANGER, InCompany
 from tests.support.wire.events import QUEUE
 
@@ -27,6 +28,9 @@ if TYPE_CHECKING:
     from tests.support.database.servers import ReceiverDSNs
 
 NAME = "task-result-view"
+
+PATIENT = LaneTimes(connect_s=30, statement_s=30, commit_s=30, cleanup_s=30, row_lock_s=25)
+"""For tests in which a lock wait or a connection must last, however long the machine stalls."""
 
 _WAITING = """
     SELECT COUNT(DISTINCT waits.REQUESTING_ENGINE_TRANSACTION_ID) AS waiting
@@ -103,19 +107,16 @@ class Bench:
             await release.wait()
 
         async with asyncio.TaskGroup() as group:
-            group.create_task(lane.read(hold, budget_s=30))
-            async with asyncio.timeout(10):
-                await held.wait()
+            group.create_task(lane.read(hold, budget_s=4 * DEADLINE_S))
+            await asyncio.wait_for(held.wait(), DEADLINE_S)
             try:
                 yield
             finally:
                 release.set()
 
     async def until_waiting(self, count: int) -> None:
-        """Wait until `count` transactions of this database wait for a row lock, for at most 10 s."""
-        async with asyncio.timeout(10):
-            while await self.waiting() < count:
-                await asyncio.sleep(0.01)
+        """Wait until `count` transactions of this database wait for a row lock."""
+        await eventually(self.waiting, lambda waiting: waiting >= count)
 
     async def waiting(self) -> int:
         """The number of transactions of this database that wait for a row lock."""

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import itertools
-from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import DatabaseError
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied
 from tests.support.wire.events import an_event, an_id
-
-if TYPE_CHECKING:
-    pass
 
 STRANGER = "stranger"
 """The consumer name of the other event. The test bench does not show its rows."""

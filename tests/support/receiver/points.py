@@ -13,7 +13,6 @@ import os
 import signal
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -26,9 +25,6 @@ from receiver.demo import Demo
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.policy import CALL_S
 from receiver.settings import load, load_consume
-
-if TYPE_CHECKING:
-    pass
 
 _log = get_logger("tests.point")
 

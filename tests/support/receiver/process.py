@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from orbit.protocol.json.values import new_id
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
+from tests.support.processes.waiting import eventually
 from tests.support.wire.events import QUEUE
 
 if TYPE_CHECKING:
@@ -176,11 +177,4 @@ async def until_deliveries(
     within_s: float = WAIT_S,
 ) -> list[dict[str, Any]]:
     """Wait until the platform's rows match, and return them."""
-    rows: list[dict[str, Any]] = []
-    try:
-        async with asyncio.timeout(within_s):
-            while not condition(rows := await deliveries(platform, subscription_id)):
-                await asyncio.sleep(0.05)
-    except TimeoutError:
-        raise AssertionError(f"the deliveries did not match in time: {rows}") from None
-    return rows
+    return await eventually(lambda: deliveries(platform, subscription_id), condition, within_s=within_s)

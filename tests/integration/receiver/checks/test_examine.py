@@ -19,6 +19,8 @@ from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.inbox.store import Store
     from tests.support.receiver.bench import Bench
 
 SCOPE = Scope(NAME, QUEUE)
@@ -178,28 +180,29 @@ async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repai
         for version in range(versions)
     ]
     random.Random(1).shuffle(events)
-    waiting, writers = iter(events), 8
-    damaged = asyncio.Event()
+    stores = [receiver.store() for _ in range(8)]
 
-    async def write() -> None:
-        store = receiver.store()
-        for event in waiting:
-            await settle(store, event, lease_until=time.monotonic() + 60, draining=asyncio.Event())
-            if event is events[len(events) // 2]:
-                damaged.set()
+    async def write(some: list[Event]) -> None:
+        waiting = iter(some)
+
+        async def one(store: Store) -> None:
+            for event in waiting:
+                await settle(store, event, lease_until=time.monotonic() + 60, draining=asyncio.Event())
+
+        await asyncio.gather(*map(one, stores))
 
     async with asyncio.TaskGroup() as group:
-        writing = [group.create_task(write()) for _ in range(writers)]
-        looks = 0
-        while not damaged.is_set():
-            assert await found(receiver) == set()
-            looks += 1
-        # In a thread, because the writers of this process hold locks that it waits for.
-        await asyncio.to_thread(receiver.sql, DAMAGE)
-        await asyncio.to_thread(receiver.sql, "DELETE FROM receiver_task_views WHERE RIGHT(task_id, 1) = '3'")
-        while not all(one.done() for one in writing):
+        for start in (0, 60, 120):
+            writing = group.create_task(write(events[start : start + 60]))
+            while not writing.done():
+                assert await found(receiver) == set()
+        await receiver.sql(DAMAGE)
+        await receiver.sql("DELETE FROM receiver_task_views WHERE RIGHT(task_id, 1) = '3'")
+        assert await found(receiver) != set()
+        writing = group.create_task(write(events[180:]))
+        while not writing.done():
             await mended(receiver)
-    assert looks > 2
+
     assert (await mended(receiver))[1] == 0
     assert await found(receiver) == set()
     assert {(view["task_version"], view["state"]) for view in await receiver.views()} == {(versions, "SUCCEEDED")}

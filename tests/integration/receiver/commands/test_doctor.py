@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from unittest.mock import ANY
 
-from orbit.sandbox.mysql.server import admin_cursor
 from receiver.commands.doctor import diagnose
 from receiver.commands.status import collect
 from receiver.inbox.store import Store
 from receiver.settings import load, load_consume
 from receiver.testing import make_event
-from tests.support.receiver.process import ReceiverProcess, cancelled_task
+from tests.support.database import admin
+from tests.support.receiver.commands import Commands
+from tests.support.receiver.process import cancelled_task
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Api
@@ -23,14 +24,16 @@ async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
     return [(one.state.value, one.check, one.detail or "") async for one in diagnose(variables)]
 
 
-async def test_a_receiver_that_can_start_has_no_problems(receiver: Bench, variables: dict[str, str]) -> None:
+async def test_a_receiver_that_can_start_has_no_problems(
+    ran: Commands, receiver: Bench, variables: dict[str, str]
+) -> None:
     assert ("warning", "COMMIT", ANY) in await found(variables)
     scope = load(variables).scope
     await Store(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
-    async with ReceiverProcess("doctor", variables=variables) as process:
-        code, out = await process.ended()
+    answer = await ran.one("doctor", variables=variables)
+    code, out = answer[:2]
     names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "binding")
-    assert (code, out.splitlines(), process.noise) == (0, [f"ok       {name}" for name in names], [])
+    assert (code, out.splitlines(), answer.said) == (0, [f"ok       {name}" for name in names], [])
 
     mistyped = await found(variables | {"RECEIVER_HANDLER": "no_such_module:on_result"})
     (why,) = [detail for _, check, detail in mistyped if check == "COMMIT"]
@@ -82,9 +85,8 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     await receiver.sql(f"CREATE ROLE `{role}`")
     try:
         await receiver.sql(f"GRANT DELETE, DROP ON `{run.database}`.* TO `{role}`")
-        with admin_cursor(receiver.dsns.admin) as cursor:
-            cursor.execute(f"GRANT `{role}` TO %s@'%%'", (run.user,))
-            cursor.execute(f"SET DEFAULT ROLE `{role}` TO %s@'%%'", (run.user,))
+        await receiver.sql(f"GRANT `{role}` TO %s@'%%'", run.user)
+        await receiver.sql(f"SET DEFAULT ROLE `{role}` TO %s@'%%'", run.user)
         warnings = [(check, detail) for state, check, detail in await found(variables) if state == "warning"]
     finally:
         await receiver.sql(f"DROP ROLE `{role}`")
@@ -100,12 +102,10 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
 async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_dsn):
     for _ in range(2):
         await cancelled_task(api)
-    with admin_cursor(platform_dsn) as cursor:
-        for state in ("EXPIRED", "ACKED"):
-            cursor.execute(
-                "UPDATE deliveries SET state = %s WHERE subscription_id = %s AND state = 'PENDING' LIMIT 1",
-                (state, variables["ORBIT_SUBSCRIPTION_ID"]),
-            )
+    change = "UPDATE deliveries SET state = %s WHERE subscription_id = %s AND state = 'PENDING' LIMIT 1"
+    for state in ("EXPIRED", "ACKED"):
+        await admin.sql(platform_dsn, change, state, variables["ORBIT_SUBSCRIPTION_ID"])
+
     problems = (await collect(load_consume(variables), None))["problems"]
     warnings = [detail for _, check, detail in await found(variables) if detail and check != "COMMIT"]
     assert len(problems) == 2

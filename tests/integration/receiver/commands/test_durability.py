@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +12,13 @@ from orbit.sandbox import MySQLServer
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import Api, Node
 from tests.support.receiver.bench import bench
-from tests.support.receiver.commands import ran
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import receiver_variables, subscribe
 
 
 @pytest.mark.long
 async def test_commands_that_write_are_refused_and_those_that_read_are_not(
-    own_mysql: MySQLServer, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api
+    ran: Commands, own_mysql: MySQLServer, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api
 ) -> None:
     reading = ("quarantine list", "prune --older-than 9d --dry-run")
     writing = (
@@ -28,7 +29,8 @@ async def test_commands_that_write_are_refused_and_those_that_read_are_not(
         "replay --all",
         "bind",
     )
-    async with bench(receiver_accounts(own_mysql, own_mysql.create_database("receiver"))) as receiver:
+    dsns = await asyncio.to_thread(lambda: receiver_accounts(own_mysql, own_mysql.create_database("receiver")))
+    async with bench(dsns) as receiver:
         await receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         variables = receiver_variables(
             tmp_path,

@@ -7,7 +7,7 @@ import signal
 from typing import TYPE_CHECKING, Any
 
 from tests.support.database.admin import named_rows
-from tests.support.receiver.commands import ran
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -37,7 +37,7 @@ async def consumed(word: str, count: int, variables: dict[str, str]) -> None:
 
 
 async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_same_is_a_duplicate(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     for _ in range(3):
@@ -96,7 +96,9 @@ async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_s
     assert await receiver.inbox() == await receiver.views() == []
 
 
-async def test_a_wrong_database_is_named_by_its_own_variable(variables: dict[str, str], platform_dsn: DSN) -> None:
+async def test_a_wrong_database_is_named_by_its_own_variable(
+    ran: Commands, variables: dict[str, str], platform_dsn: DSN
+) -> None:
     wrong = variables | {"ORBIT_RECEIVER_PRUNE_DSN": platform_dsn.render()}
     for options in ("--tasks", "--dry-run"):
         (refused,) = await ran(f"prune --older-than 90d {options}", variables=wrong)
@@ -104,7 +106,9 @@ async def test_a_wrong_database_is_named_by_its_own_variable(variables: dict[str
         assert "the database in ORBIT_RECEIVER_PRUNE_DSN lacks tables of the receiver" in refused.said[-1]
 
 
-async def test_a_database_without_events_of_this_receiver_is_noted(variables: dict[str, str], receiver: Bench) -> None:
+async def test_a_database_without_events_of_this_receiver_is_noted(
+    ran: Commands, variables: dict[str, str], receiver: Bench
+) -> None:
     """It can be the database of another receiver, where nothing would ever be removed."""
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
 

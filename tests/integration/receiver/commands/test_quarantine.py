@@ -6,7 +6,8 @@ import signal
 from typing import TYPE_CHECKING, Any
 
 from tests.support.database.admin import named_rows
-from tests.support.receiver.commands import ran
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 
 async def test_refused_events_are_found_repaired_stored_and_acknowledged(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
@@ -56,6 +57,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
         await process.logged(outcome("event_conflict"))
         await process.logged(outcome("version_conflict"))
         await process.logged(outcome("invalid"))
+        await eventually(lambda: receiver.sql("SELECT 1 FROM receiver_quarantine"), lambda rows: len(rows) == 3)
         await process.logged(outcome("applied"))
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
@@ -128,7 +130,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
 
 
 async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -150,6 +152,6 @@ async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
     assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED", "ACKED"]
-    async with ReceiverProcess("doctor", variables=variables) as process:
-        code, out = await process.ended()
+    answer = await ran.one("doctor", variables=variables)
+    code, out = answer[:2]
     assert (code, "refused events are only logged" in out, "run: receiver migrate" in out) == (0, True, True)

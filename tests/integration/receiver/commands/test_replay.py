@@ -14,8 +14,8 @@ from receiver.settings import load_consume
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve
+from tests.support.processes.waiting import eventually
 from tests.support.receiver import moody
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import cancelled_task, receiver_variables, subscribe
 
 
@@ -52,7 +52,9 @@ async def event_of(platform_dsn, task_id, kind="task.cancelled"):
     return (await named_rows(platform_dsn, query, task_id, kind))[0]["event_id"]
 
 
-async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(join, api, node, receiver, platform_dsn):
+async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
+    ran, join, api, node, receiver, platform_dsn
+):
     old = [await cancelled_task(api) for _ in range(5)]
     async with Floor.open(node.base_url, api) as floor:
         before, across = [(await floor.under_review()).task.task_id for _ in range(2)]
@@ -87,7 +89,6 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(j
     await named_rows(platform_dsn, "UPDATE queues SET retention_days = 30 WHERE queue_id = %s", api.queue_id)
     await named_rows(platform_dsn, "UPDATE tasks SET updated_at = '2020-01-01' WHERE task_id = %s", old[0])
     await Retention(node.app.state.platform.pool, 30).run_once()
-    await named_rows(platform_dsn, "UPDATE queues SET retention_days = NULL WHERE queue_id = %s", api.queue_id)
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
     commands = ("prune --older-than 90d --tasks", "replay --all", "replay --since 1h")
     pruned, again, recent = await ran(*commands, variables=variables)
@@ -97,7 +98,7 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(j
     assert await orders(receiver) == once | {new: 1}
 
 
-async def test_missing_results_come_back_around_a_failing_handler(join, api, credentials, receiver, platform_dsn):
+async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()
     pending, discarded, failing, unwanted, *good = [await cancelled_task(api) for _ in range(7)]
@@ -153,9 +154,7 @@ async def test_large_results_survive_an_interruption_and_two_replays_at_once(
     await receiver.sql("INSERT INTO moods VALUES (%s, 'hangs')", tasks[-1])
     async with OrbitClient(settings.url, settings.credentials) as client:
         running = asyncio.create_task(replay_missing(client, settings))
-        async with asyncio.timeout(30):
-            while not await orders(receiver) and not running.done():
-                await asyncio.wait([running], timeout=0.01)
+        await eventually(lambda: orders(receiver), lambda stored: stored or running.done())
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running

@@ -12,7 +12,6 @@ from receiver.inbox.store import Store
 from receiver.testing import make_event
 from tests.support.processes.waiting import until
 from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
 from tests.support.receiver.repairs import buggy, fixed
 from tests.support.wire.events import QUEUE
@@ -46,7 +45,7 @@ def process(receiver, **variables):
     return ReceiverProcess(*f"{RUN}counted".split(), variables=variables_without_orbit(receiver.dsns.run) | variables)
 
 
-async def test_a_fixed_handler_repairs_what_its_bug_wrote(receiver, store):
+async def test_a_fixed_handler_repairs_what_its_bug_wrote(ran, receiver, store):
     first = await store(1, key="a", state="FAILED", task_version=9)
     retry = await store(2, key="a", retry_of=first.task_id)
     await store(0, key="a", task_id=first.task_id)  # arrives stale
@@ -87,7 +86,7 @@ async def test_after_a_kill_two_processes_finish_the_run_together(receiver, stor
     async with process(receiver, GATE=str(gate), GATE_AT="30") as one:
         await until(gate.exists)
         async with process(receiver) as other:
-            await until(receiver.waiting)
+            await receiver.until_waiting(1)
             gate.unlink()
             assert await one.ended() == await other.ended() == (0, "processed=60 stale=0 pruned=0\n")
     assert await calls(receiver) == events

@@ -9,6 +9,7 @@ from orbit.runtime.monitor import Address, alive, monitoring
 from receiver.commands.status import ask_instance, collect
 from receiver.settings import load_consume
 from tests.support.database.admin import named_rows
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -16,6 +17,7 @@ from tests.support.receiver.process import (
     outcome,
     receiver_variables,
     subscribe,
+    until_deliveries,
 )
 
 if TYPE_CHECKING:
@@ -28,11 +30,10 @@ if TYPE_CHECKING:
     from tests.support.receiver.bench import Bench
 
 
-async def status(variables: dict[str, str], *options: str) -> tuple[int, dict[str, Any]]:
-    async with ReceiverProcess("status", "--json", *options, variables=variables) as process:
-        code, out = await process.ended()
-    assert process.noise == []
-    return code, json.loads(out)
+async def status(ran: Commands, variables: dict[str, str], *options: str) -> tuple[int, dict[str, Any]]:
+    answer = await ran.one("status", "--json", *options, variables=variables)
+    assert answer.said == []
+    return answer.code, json.loads(answer.out)
 
 
 async def test_something_else_at_the_address_is_a_problem() -> None:
@@ -41,7 +42,7 @@ async def test_something_else_at_the_address_is_a_problem() -> None:
 
 
 async def test_it_asks_the_instance_the_database_and_the_platform(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     variables = receiver_variables(
@@ -51,7 +52,7 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
         await cancelled_task(api)
 
     # Nothing is running yet.
-    code, found = await status(variables)
+    code, found = await status(ran, variables)
     assert (code, found["problems"]) == (0, [])
     assert (found["inbox_rows_estimate"], found["deliveries_pending"]) == (0, 3)
     assert found["behind_s"] > 0
@@ -60,7 +61,8 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
     async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(outcome("applied"), count=3)
-        code, found = await status(variables, "--http", line["address"])
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
+        code, found = await status(ran, variables, "--http", line["address"])
     assert (code, found["problems"], found["receiver"]) == (0, [], "ready")
     assert found["events_since_start"] == {"applied": 3}
     assert found["events_last_15_min"] == {"stored": 3, "not_stored": 0}
@@ -78,7 +80,7 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
         subscription_id,
     )
     variables["ORBIT_RECEIVER_DSN"] = "mysql://user:password@127.0.0.1:1/receiver"
-    code, found = await status(variables, "--http", line["address"])
+    code, found = await status(ran, variables, "--http", line["address"])
     assert (code, found["deliveries_expired"], found["deliveries_pending"]) == (1, 1, 1)
     again, expired, database, instance = sorted(found["problems"])
     assert "connect to 127.0.0.1:1" in database
@@ -106,7 +108,7 @@ async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_
     assert any("No other events are sent" in problem for problem in found["problems"])
 
 
-async def test_one_outage_is_one_problem(variables: dict[str, str], receiver: Bench, api: Api) -> None:
+async def test_one_outage_is_one_problem(ran: Commands, variables: dict[str, str], receiver: Bench, api: Api) -> None:
     async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(message("consuming"))
@@ -115,7 +117,7 @@ async def test_one_outage_is_one_problem(variables: dict[str, str], receiver: Be
         await process.logged(message("database unavailable"))
 
         # The receiver, its failed database and the command itself all notice the same.
-        _, found = await status(variables, "--http", line["address"])
+        _, found = await status(ran, variables, "--http", line["address"])
         assert found["receiver"] == "not ready"
         (problem,) = found["problems"]
         assert problem.startswith("database: ")

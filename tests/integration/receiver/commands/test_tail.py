@@ -12,7 +12,7 @@ from receiver.commands.tail import Tail
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.look import Look
 from tests.support.receiver.bench import NAME
-from tests.support.receiver.commands import ran
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
 from tests.support.wire.events import QUEUE, an_event, an_id
 
@@ -66,7 +66,7 @@ async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
 async def test_it_ends_with_a_signal(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1))
     variables = variables_without_orbit(receiver.dsns.run)
-    async with ReceiverProcess("tail", variables=variables) as process:
+    async with ReceiverProcess("tail", variables=variables) as process, asyncio.timeout(30):
         assert process._process is not None
         assert process._process.stdout is not None
         line = (await process._process.stdout.readline()).decode()
@@ -75,7 +75,7 @@ async def test_it_ends_with_a_signal(receiver: Bench) -> None:
     assert f" outcome=applied event_type=task.succeeded task_id={'c' * 32} task_version=1 event_id={an_id(1)} " in line
 
 
-async def test_a_wrong_password_ends_it(receiver: Bench) -> None:
+async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
     variables = variables_without_orbit(receiver.dsns.run)
     variables["ORBIT_RECEIVER_DSN"] = variables["ORBIT_RECEIVER_DSN"].replace("@", "wrong@")
     (answer,) = await ran("tail", variables=variables)
@@ -83,7 +83,7 @@ async def test_a_wrong_password_ends_it(receiver: Bench) -> None:
     assert "password" in answer.said[-1]
 
 
-async def test_the_readers_name_a_text_that_is_cut_off(receiver: Bench) -> None:
+async def test_the_readers_name_a_text_that_is_cut_off(ran: Commands, receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result="some text"))
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")
     await receiver.sql("UPDATE receiver_task_views SET result = LEFT(result, 3)")

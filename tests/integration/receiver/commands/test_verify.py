@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
 from typing import TYPE_CHECKING
 
@@ -12,9 +11,9 @@ import pytest
 from receiver.inbox.outcome import EventConflict
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.servers import ReceiverDSNs
 from tests.support.receiver.bench import NAME, Bench, bench
-from tests.support.receiver.commands import ran as ran_together
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -26,15 +25,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api
-
-
-async def ran(*command: str, variables: dict[str, str]) -> tuple[int, list[str], list[str]]:
-    """Run a command. Return the exit code, and the lines of stdout and stderr."""
-    async with ReceiverProcess(*command, variables=variables) as process:
-        code, out = await process.ended()
-    return code, out.splitlines(), process.noise
 
 
 async def consumed(count: int, api: Api, platform: DSN, variables: dict[str, str]) -> list[str]:
@@ -47,59 +38,58 @@ async def consumed(count: int, api: Api, platform: DSN, variables: dict[str, str
 
 
 async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     # An automatic replay could bring the deleted event back before it is missed.
     async with ReceiverProcess("consume", variables=variables | {"RECEIVER_AUTO_REPLAY": "0"}) as process:
         first, second, third = await consumed(3, api, platform_dsn, variables)
-        clean = await ran("verify", "--platform", variables=variables)
+        (clean,) = await ran("verify --platform", variables=variables)
+
         await receiver.sql("UPDATE receiver_task_views SET task_version = 1 WHERE task_id = %s", first)
         await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", second)
-        damaged, planned = await asyncio.gather(
-            ran("verify", "--json", variables=variables), ran("rebuild-view", "--dry-run", variables=variables)
+        damaged, planned, alone, intact, unknown, rebuilt = await ran(
+            "verify --json",
+            "rebuild-view --dry-run",
+            *(f"rebuild-view --task {one}" for one in (first, first, "e" * 32)),
+            "rebuild-view",
+            variables=variables,
         )
-        alone = await ran("rebuild-view", "--task", first, variables=variables)
-        intact, unknown = await asyncio.gather(
-            *(ran("rebuild-view", "--task", one, variables=variables) for one in (first, "e" * 32))
-        )
-        rebuilt = await ran("rebuild-view", variables=variables)
+
         (lost,) = await receiver.sql(
             "SELECT event_id FROM receiver_inbox WHERE JSON_VALUE(event, '$.task_id') = %s", third
         )
         await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", lost["event_id"])
-        missing, refused = await asyncio.gather(
-            ran("verify", "--platform", variables=variables), ran("rebuild-view", variables=variables)
-        )
+        missing, refused = await ran("verify --platform", "rebuild-view", variables=variables)
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
 
-    assert clean[:2] == (0, [])
-    assert clean[2][-1].startswith("3 events and 3 views in ")
-    assert clean[2][-1].endswith(" s: no problems")
+    assert clean[:2] == (0, "")
+    assert clean.said[-1].startswith("3 events and 3 views in ")
+    assert clean.said[-1].endswith(" s: no problems")
     events = {row["task_id"]: row["event_id"] for row in await deliveries(platform_dsn, subscription_id)}
-    assert damaged[0] == 1
+    assert damaged.code == 1
     assert {
         (one["problem"], one["task_id"], one["event_id"], one["consumer_name"], one["queue_id"])
-        for one in map(json.loads, damaged[1])
+        for one in damaged.objects
     } == {
         ("view_wrong", first, events[first], "task-result-view", api.queue_id),
         ("view_missing", second, events[second], "task-result-view", api.queue_id),
     }
-    assert planned[:2] == (0, ["would_change=2"])
-    assert alone[:2] == rebuilt[:2] == (0, ["changed=1"])
-    assert intact[:2] == unknown[:2] == (0, ["changed=0"])
-    assert first not in "".join(intact[2])
-    assert "e" * 32 in unknown[2][-1]
-    assert missing[0] == 1
-    assert [line.split()[0] for line in missing[1]] == ["problem=event_missing", "problem=not_stored"]
-    assert all(f"event_id={lost['event_id']}" in line for line in missing[1])
-    assert refused[:2] == (1, ["changed=0"])
-    assert refused[2][-1].endswith("run: receiver verify")
+    assert planned[:2] == (0, "would_change=2\n")
+    assert alone[:2] == rebuilt[:2] == (0, "changed=1\n")
+    assert intact[:2] == unknown[:2] == (0, "changed=0\n")
+    assert first not in "".join(intact.said)
+    assert "e" * 32 in unknown.said[-1]
+    assert missing.code == 1
+    assert [line.split()[0] for line in missing.out.splitlines()] == ["problem=event_missing", "problem=not_stored"]
+    assert all(f"event_id={lost['event_id']}" in line for line in missing.out.splitlines())
+    assert refused[:2] == (1, "changed=0\n")
+    assert refused.said[-1].endswith("run: receiver verify")
 
 
 async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is_named(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN, mysql: MySQLServer
+    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN, other_dsns: ReceiverDSNs
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     async with ReceiverProcess("consume", variables=variables) as process:
@@ -111,13 +101,12 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
         assert await process.ended() == (0, "")
     waiting = {await cancelled_task(api) for _ in range(2)}
 
-    database = mysql.create_database("restored")
-    async with bench(receiver_accounts(mysql, database)) as restored:
+    async with bench(other_dsns) as restored:
         for table, rows in backup.items():
             for row in rows:
                 await restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
         elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render(), "RECEIVER_AUTO_REPLAY": "0"}
-        assert (await ran("verify", variables=elsewhere))[:2] == (0, [])
+        assert (await ran.one("verify", variables=elsewhere))[:2] == (0, "")
         async with ReceiverProcess("consume", variables=elsewhere) as process:
             await process.logged(message("event applied"), count=2)
             await until_deliveries(
@@ -126,16 +115,17 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
         assert waiting < {view["task_id"] for view in await restored.views()}
-        code, findings, _ = await ran("verify", "--platform", "--json", variables=elsewhere)
+        (verified,) = await ran("verify --platform --json", variables=elsewhere)
     (lacking,) = [row for row in await deliveries(platform_dsn, subscription_id) if row["task_id"] == late]
-    assert (code, [(one["problem"], one["event_id"]) for one in map(json.loads, findings)]) == (
+    assert (verified.code, [(one["problem"], one["event_id"]) for one in verified.objects]) == (
         1,
         [("not_stored", lacking["event_id"])],
     )
-    mysql.drop_database(database)
 
 
-async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_right_one_waits(receiver: Bench) -> None:
+async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_right_one_waits(
+    ran: Commands, receiver: Bench
+) -> None:
     """Somebody changes two stored events and their digests. Orbit sends one of them again, and it is refused."""
     tasks = [an_id(number, kind="c") for number in (1, 2)]
     right, other = (an_event(number, task_id=task, result={"n": 1}) for number, task in enumerate(tasks, 1))
@@ -152,7 +142,7 @@ async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_righ
     refused = Refused.of(an_id(9, kind="d"), right, conflict.value.outcome, conflict.value)
     await Quarantine(receiver.lane(), consumer_name=NAME, queue_id=QUEUE).keep(refused)
 
-    verified, planned, rebuilt = await ran_together(
+    verified, planned, rebuilt = await ran(
         "verify --json",
         "rebuild-view --dry-run",
         "rebuild-view",
@@ -170,7 +160,7 @@ async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_righ
     results = {view["task_id"]: view["result"] for view in await receiver.views()}
     assert results == {right.task_id: views[0]["result"], other.task_id: '{"n":3}'}
 
-    (forced, verified) = await ran_together(
+    (forced, verified) = await ran(
         "rebuild-view --include-refused", "verify", variables={"ORBIT_RECEIVER_DSN": receiver.dsns.run.render()}
     )
     assert (forced.code, forced.out) == (0, "changed=1\n")

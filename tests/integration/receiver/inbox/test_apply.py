@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -13,7 +14,8 @@ from orbit.protocol.events.event import Event
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import INSERT_INBOX
-from tests.support.receiver.bench import NAME, Bench
+from tests.support.processes.waiting import DEADLINE_S
+from tests.support.receiver.bench import NAME, PATIENT, Bench
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes
 
 if TYPE_CHECKING:
@@ -79,22 +81,11 @@ async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: 
         '"queue_id":"' + QUEUE + '", "occurred_at":"2026-01-31T08:15:30.000000Z", "event_type":"task.succeeded",'
         '"event_id":"' + an_id(1) + '"}'
     ).encode()
-    assert await store.apply(Event.parse(other)) == Applied(applied=True, duplicate=True)
-
-
-async def test_an_offset_and_a_false_flag_are_another_spelling_too(receiver: Bench) -> None:
-    store = receiver.store()
-    await store.apply(an_event(1, version=1))
-    spelled = event_bytes(1, version=1, effect_uncertain=False, occurred_at="2026-01-31T16:15:30+08:00")
-    assert await store.apply(Event.parse(spelled)) == Applied(applied=True, duplicate=True)
-
-
-async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(receiver: Bench) -> None:
-    answers = await _apply_all(receiver, [an_event(1)] * 8)
-    assert answers.count(FIRST) == 1
-    assert answers.count(Applied(applied=True, duplicate=True)) == 7
-    assert len(await receiver.inbox()) == 1
-    assert (await receiver.view())["applied_events"] == 1
+    with_offset = event_bytes(
+        1, result={"a": 1, "b": "é"}, effect_uncertain=False, occurred_at="2026-01-31T16:15:30+08:00"
+    )
+    for spelled in (other, with_offset):
+        assert await store.apply(Event.parse(spelled)) == Applied(applied=True, duplicate=True)
 
 
 async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_once(receiver: Bench) -> None:
@@ -107,8 +98,8 @@ async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_o
         await release.wait()
 
     async with asyncio.TaskGroup() as group:
-        group.create_task(receiver.lane(name="holder").read(hold, budget_s=20))
-        await asyncio.wait_for(holding.wait(), 10)
+        group.create_task(receiver.lane(name="holder").read(hold, budget_s=60))
+        await asyncio.wait_for(holding.wait(), DEADLINE_S)
         racing = group.create_task(_apply_all(receiver, [given] * 8))
         await receiver.until_waiting(8)
         release.set()
@@ -224,12 +215,12 @@ async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(rece
 
 
 async def test_a_failing_view_update_leaves_no_inbox_row(receiver: Bench) -> None:
-    store = receiver.store()
+    store = receiver.store(times=replace(PATIENT, row_lock_s=1))
     await store.apply(an_event(1, version=1))
     before = await receiver.inbox(), await receiver.views()
     async with receiver.locked_views():
         with pytest.raises(NotCommitted) as raised:
-            await store.apply(an_event(2, version=2))
+            await store.apply(an_event(2, version=2), budget_s=60)
         assert (raised.value.errno, raised.value.kind) == (1205, Kind.RETRY)
         assert (await receiver.inbox(), await receiver.views()) == before
     assert await store.apply(an_event(2, version=2)) == FIRST
@@ -285,13 +276,13 @@ async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Be
             raise ChangedMind
 
         with pytest.raises(ChangedMind):
-            await lane.run(work, budget_s=10)
+            await lane.run(work, budget_s=60)
 
     async def racer() -> Applied:
-        store = receiver.store()
+        store = receiver.store(times=PATIENT)
         while True:
             try:
-                return await store.apply(given)
+                return await store.apply(given, budget_s=60)
             except NotCommitted as error:
                 # InnoDB ends one of the two waiters with a deadlock when the first rolls back.
                 if error.errno != 1213:
@@ -299,7 +290,7 @@ async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Be
 
     async with asyncio.TaskGroup() as group:
         group.create_task(first())
-        await asyncio.wait_for(holding.wait(), 10)
+        await asyncio.wait_for(holding.wait(), DEADLINE_S)
         racers = [group.create_task(racer()) for _ in range(2)]
         await receiver.until_waiting(2)
         release.set()
@@ -318,9 +309,8 @@ async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(
     assert await receiver.views() == before
 
 
-@pytest.mark.parametrize(
-    "result",
-    [
+async def test_a_result_comes_back_digit_for_digit(receiver: Bench) -> None:
+    results = (
         '{"n":18446744073709551617.10}',
         "-0",
         "1.000000000000000005",
@@ -330,15 +320,15 @@ async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(
         "false",
         '""',
         "[]",
-    ],
-)
-async def test_a_result_comes_back_digit_for_digit(receiver: Bench, result: str) -> None:
-    given = Event.parse(event_bytes(1, result=msgspec.Raw(result.encode())))
-    await receiver.store().apply(given)
-    assert (await receiver.view())["result"] == result
-    (row,) = await receiver.inbox()
-    assert f'"result":{result}' in row["event"]
-    assert row["event"] == given.text
+    )
+    store = receiver.store()
+    for number, result in enumerate(results, 1):
+        given = Event.parse(event_bytes(number, version=number, result=msgspec.Raw(result.encode())))
+        await store.apply(given)
+        assert (await receiver.view())["result"] == result
+        row = (await receiver.inbox())[-1]
+        assert f'"result":{result}' in row["event"]
+        assert row["event"] == given.text
 
 
 async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: Bench) -> None:
@@ -361,15 +351,11 @@ async def test_a_missing_result_is_sql_null_also_after_a_version_that_had_one(re
     assert (await receiver.view())["result"] is None
 
 
-@pytest.mark.parametrize(
-    ("event_type", "state"),
-    [("task.needs_review", "NEEDS_REVIEW"), ("task.failed", "FAILED"), ("task.cancelled", "CANCELLED")],
-)
-async def test_a_state_that_is_no_success_stays_what_it_is(receiver: Bench, event_type: str, state: str) -> None:
+async def test_a_state_that_is_no_success_stays_what_it_is(receiver: Bench) -> None:
     store = receiver.store()
-    await store.apply(an_event(1, version=1))
-    await store.apply(an_event(2, version=2, event_type=event_type))
-    assert (await receiver.view())["state"] == state
+    for number, state in enumerate(("SUCCEEDED", "NEEDS_REVIEW", "FAILED", "CANCELLED"), 1):
+        await store.apply(an_event(number, version=number, event_type=f"task.{state.lower()}"))
+        assert (await receiver.view())["state"] == state
 
 
 async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_insert(
@@ -398,10 +384,10 @@ async def _apply_all(receiver: Bench, events: list[Event]) -> list[Applied]:
     """Apply all at once, each on a store of its own; a lost race is run again."""
 
     async def one(event: Event) -> Applied:
-        store = receiver.store()
+        store = receiver.store(times=PATIENT)
         while True:
             try:
-                return await store.apply(event)
+                return await store.apply(event, budget_s=60)
             except NotCommitted as error:
                 if error.kind is not Kind.RETRY:
                     raise

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
+from tests.support.receiver.bench import PATIENT
 from tests.support.wire.events import an_event, an_id
 from toxiproxy.mysql.proxy import MySQLProxy
 
 if TYPE_CHECKING:
+    from orbit.mysql.times import LaneTimes
     from orbit.protocol.events.event import Event
     from tests.support.receiver.bench import Bench
 
@@ -19,10 +22,10 @@ KNOWN = Applied(applied=True, duplicate=True)
 SIZE = 8
 
 
-def grouped(receiver: Bench, proxy: MySQLProxy | None = None) -> GroupedStore:
+def grouped(receiver: Bench, proxy: MySQLProxy | None = None, times: LaneTimes = PATIENT) -> GroupedStore:
     receiver.kind = GroupedStore
     dsn = receiver.dsns.run
-    store = receiver.store(dsn=dsn if proxy is None else dsn.with_host("127.0.0.1", proxy.port))
+    store = receiver.store(dsn=dsn if proxy is None else dsn.with_host("127.0.0.1", proxy.port), times=times)
     assert isinstance(store, GroupedStore)
     return store
 
@@ -88,7 +91,7 @@ async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(re
 
 
 async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(receiver: Bench) -> None:
-    store = grouped(receiver)
+    store = grouped(receiver, times=replace(PATIENT, row_lock_s=1))
     (locked,) = events(0, 1)
     await store.apply(locked)
     async with receiver.locked_views():

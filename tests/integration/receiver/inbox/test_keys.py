@@ -2,19 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-import pytest
-
-from orbit.mysql.statement import Statement
 from receiver.inbox import statements
 from receiver.inbox.outcome import Applied
 from receiver.inbox.record import record_of
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.wire.events import QUEUE, an_event, an_id
-
-if TYPE_CHECKING:
-    pass
 
 LOOK_ALIKES = ("ab", "AB", "aB", "ab ", " ab", "áb", "a\u0301b", "ａb", "ab\x00", "ab\u200b", "ab\t", "ß", "ss")
 INBOX_KEY = ("consumer_name", "queue_id", "event_id")
@@ -38,17 +30,15 @@ async def view_insert(receiver: Bench, key: dict[str, str]) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("table", "column"),
-    [("receiver_inbox", name) for name in INBOX_KEY] + [("receiver_task_views", name) for name in VIEW_KEY],
-)
-async def test_look_alikes_are_different_keys(receiver: Bench, table: str, column: str) -> None:
-    names, insert = (INBOX_KEY, inbox_insert) if table == "receiver_inbox" else (VIEW_KEY, view_insert)
-    for value in LOOK_ALIKES:
-        insert(receiver, {**dict.fromkeys(names, "x"), column: value})
-    for value in LOOK_ALIKES:
-        found = await receiver.sql(f"SELECT {column} AS found FROM {table} WHERE {column} = %s", value)
-        assert found == [{"found": value}]
+async def test_look_alikes_are_different_keys(receiver: Bench) -> None:
+    tables = (("receiver_inbox", INBOX_KEY, inbox_insert), ("receiver_task_views", VIEW_KEY, view_insert))
+    for table, names, insert in tables:
+        for column in names:
+            for value in LOOK_ALIKES:
+                await insert(receiver, {**dict.fromkeys(names, "x"), column: value})
+            for value in LOOK_ALIKES:
+                found = await receiver.sql(f"SELECT {column} AS found FROM {table} WHERE {column} = %s", value)
+                assert found == [{"found": value}], (table, column)
 
 
 async def test_receiver_names_that_differ_in_case_are_different_consumers(receiver: Bench) -> None:
@@ -58,22 +48,18 @@ async def test_receiver_names_that_differ_in_case_are_different_consumers(receiv
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("name", ["MARK_STALE", "SELECT_RECORDED", "SELECT_VERSIONS", "SELECT_VIEW"])
-async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench, name: str) -> None:
+async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench) -> None:
     # An INSERT has no plan to explain; the primary key is the only one that it could meet.
     store = receiver.store()
     for number in range(50):
         await store.apply(an_event(number, task_id=an_id(number, kind="c")))
     await receiver.sql("ANALYZE TABLE receiver_inbox, receiver_task_views")
-    statement: Statement = getattr(statements, name)
     record = record_of(an_event(1, task_id=an_id(1, kind="c")), consumer_name=NAME, queue_id=QUEUE)
     given: dict[str, str | int | None] = {**record.identity, **record.view}
     given |= {"event_ids": [record.event_id], "task_ids": [record.task_id]}
-    explain = Statement(
-        "EXPLAIN FORMAT=TRADITIONAL " + statement.sql({one: given[one] for one in statement.names}).decode()
-    )
-    lane = receiver.lane(receiver.dsns.admin)
-    (plan,) = await lane.read(lambda tx: tx.fetch(explain), budget_s=10)
-    access, key, rows = plan[4], plan[6], plan[9]
-    assert (key, rows) == ("PRIMARY", 1)
-    assert access in {"const", "range"}
+    for name in ("MARK_STALE", "SELECT_RECORDED", "SELECT_VERSIONS", "SELECT_VIEW"):
+        statement = getattr(statements, name)
+        sql = statement.sql({one: given[one] for one in statement.names}).decode()
+        (plan,) = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql}")
+        assert (plan["key"], plan["rows"]) == ("PRIMARY", 1), name
+        assert plan["type"] in {"const", "range"}, name

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from tests.support.database.servers import ReceiverDSNs
 
 
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))]
 EVERY_ANSWER = {
     "new, True", "new, False", "duplicate of True", "duplicate of False", "event conflict", "version conflict",
 }  # fmt: skip
@@ -69,7 +70,7 @@ def an_arbitrary_event(dice: random.Random, *, events: int = 40, tasks: int = 3)
     )
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_every_answer_and_every_row_is_the_models(receiver_dsns: ReceiverDSNs, seed: int) -> None:
     dice = random.Random(seed)
     model = Model()
@@ -85,7 +86,7 @@ async def test_every_answer_and_every_row_is_the_models(receiver_dsns: ReceiverD
     assert met == EVERY_ANSWER
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alone(receiver: Bench, seed: int) -> None:
     dice = random.Random(seed)
     model = Model()

@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.startup import database_checks
-from tests.support.receiver.bench import Bench, bench
+from tests.support.processes.waiting import DEADLINE_S
+from tests.support.receiver.bench import PATIENT, Bench
+from tests.support.timeouts import timing_out
 from tests.support.wire.events import an_event
 from toxiproxy import HoldCommit, MySQLProxy
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from tests.support.database.servers import ReceiverDSNs
-
-
-@pytest.fixture
-async def receiver(receiver_dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
-    async with bench(receiver_dsns) as made:
-        yield made
+    pass
 
 
 async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(receiver: Bench) -> None:
@@ -47,16 +42,18 @@ async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(
     before, release = await receiver.inbox(), asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         held = proxy.arm(HoldCommit(release))
-        store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
-        with pytest.raises(CommitUnconfirmed):
-            await store.prove_commit()
+        times = replace(PATIENT, commit_s=41, row_lock_s=1)
+        store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=times)
+        async with timing_out(times.commit_s, after=held):
+            with pytest.raises(CommitUnconfirmed):
+                await store.prove_commit(budget_s=60)
         await store.rehearse()
         # The abandoned session still holds the row: the next probe waits for it instead of leaving one more behind.
         with pytest.raises(NotCommitted) as raised:
             await store.prove_commit()
         assert raised.value.errno == 1205
         release.set()
-        await held.wait_finished(10)
+        await held.wait_finished(DEADLINE_S)
         assert await store.prove_commit()
     assert await receiver.inbox() == before
 
@@ -68,13 +65,13 @@ async def test_others_start_while_the_commit_of_one_start_hangs(receiver: Bench,
         await store.apply(an_event(number, version=number + 1))
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         held = proxy.arm(HoldCommit(release))
-        first = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
-        hanging = asyncio.create_task(first.prove_commit())
-        await held.wait(10)
+        first = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=PATIENT)
+        hanging = asyncio.create_task(first.prove_commit(budget_s=60))
+        await held.wait(DEADLINE_S)
         passed = {name: await check() for name, check in database_checks(receiver.lane(), store).items()}
         assert passed["COMMIT"] is (events > 1)
         release.set()
-        await asyncio.gather(hanging, return_exceptions=True)
+        assert await hanging
 
 
 async def _log_position(receiver: Bench) -> tuple[str, int]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver.inbox.outcome import Applied, VersionConflict
-from tests.support.receiver.bench import Bench
+from tests.support.receiver.bench import PATIENT, Bench
 from tests.support.wire.events import an_event
 from toxiproxy.mysql.proxy import MySQLProxy
 
@@ -20,7 +20,7 @@ async def test_a_newer_event_takes_three_commands_a_stale_one_seven_a_duplicate_
     receiver: Bench,
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
-        store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
+        store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=PATIENT)
         await store.apply(an_event(1, version=1))  # opens the connection, which is not part of any event
         assert await _trips(proxy, store, an_event(2, version=5)) == (3, Applied(applied=True, duplicate=False))
         assert await _trips(proxy, store, an_event(9, version=6)) == (3, Applied(applied=True, duplicate=False))

@@ -18,6 +18,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.protocol.events.event import Event
+    from receiver.inbox.store import Store
 
 BODIES = {
     "variable": "SET @seen = NEW.queue_id",
@@ -30,29 +31,31 @@ BEFORE_BODIES = {
     # As whoever adds a column wants it: an untouched row of ours is then a changed row for MySQL.
     "own-column": "SET NEW.noted = COALESCE(NEW.noted, 0) + 1",
 }
-TRIGGERS = [
-    pytest.param(table, time, body, id=f"{table.removeprefix('receiver_')}-{time.lower().replace(' ', '-')}-{name}")
-    for table, time in itertools.product(
-        ("receiver_inbox", "receiver_task_views"), ("BEFORE INSERT", "AFTER INSERT", "BEFORE UPDATE", "AFTER UPDATE")
-    )
-    for name, body in (BODIES | (BEFORE_BODIES if time.startswith("BEFORE") else {})).items()
-]
+
 FIRST = Applied(applied=True, duplicate=False)
 STALE = Applied(applied=False, duplicate=False)
 KNOWN = Applied(applied=True, duplicate=True)
 
 
-@pytest.mark.parametrize(("table", "time", "body"), TRIGGERS)
-async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: str, body: str) -> None:
+@pytest.mark.parametrize("time", ["BEFORE INSERT", "AFTER INSERT", "BEFORE UPDATE", "AFTER UPDATE"])
+@pytest.mark.parametrize("table", ["receiver_inbox", "receiver_task_views"])
+async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: str) -> None:
     await receiver.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
     await receiver.sql("INSERT INTO audit (note) VALUES ('a'), ('b'), ('c')")
     await receiver.sql(
         "CREATE PROCEDURE note_it() BEGIN INSERT INTO audit (note) VALUES ('p'); SELECT 1 INTO @seen; END"
     )
     await receiver.sql(f"ALTER TABLE {table} ADD COLUMN noted INT NULL")
-    await receiver.sql(f"CREATE TRIGGER noting {time} ON {table} FOR EACH ROW {body}")
     store = receiver.store()
+    for name, body in (BODIES | (BEFORE_BODIES if time.startswith("BEFORE") else {})).items():
+        print(name)  # a failure shows the last one
+        await receiver.sql(f"CREATE TRIGGER noting {time} ON {table} FOR EACH ROW {body}")
+        await assert_every_verdict(receiver, store)
+        for statement in ("DROP TRIGGER noting", "DELETE FROM receiver_inbox", "DELETE FROM receiver_task_views"):
+            await receiver.sql(statement)
 
+
+async def assert_every_verdict(receiver: Bench, store: Store) -> None:
     assert await store.apply(an_event(1, version=4)) == FIRST
     assert await store.apply(an_event(2, version=5)) == FIRST
     assert await store.apply(an_event(3, version=3)) == STALE
@@ -87,17 +90,18 @@ async def test_a_triggers_own_range_error_is_no_verdict(receiver: Bench) -> None
     assert await receiver.applied_flags() == {an_id(1): 1}
 
 
-@pytest.mark.parametrize("version", [1, 2, 2**63 - 1, 2**63, 2**64 - 2, 2**64 - 1])
-async def test_the_guard_holds_at_every_size_of_version(receiver: Bench, version: int) -> None:
-    store = receiver.store()
-    assert await store.apply(an_event(1, version=version)) == FIRST
-    with pytest.raises(VersionConflict):
-        await store.apply(an_event(2, version=version))
-    if version > 1:
-        assert await store.apply(an_event(3, version=version - 1)) == STALE
-    if version < 2**64 - 1:
-        assert await store.apply(an_event(4, version=version + 1)) == FIRST
-    assert (await receiver.view())["task_version"] == min(version + 1, 2**64 - 1)
+async def test_the_guard_holds_at_every_size_of_version(receiver: Bench) -> None:
+    for version in (1, 2, 2**63 - 1, 2**63, 2**64 - 2, 2**64 - 1):
+        store = receiver.store(consumer_name=str(version))
+        assert await store.apply(an_event(1, version=version)) == FIRST
+        with pytest.raises(VersionConflict):
+            await store.apply(an_event(2, version=version))
+        if version > 1:
+            assert await store.apply(an_event(3, version=version - 1)) == STALE
+        if version < 2**64 - 1:
+            assert await store.apply(an_event(4, version=version + 1)) == FIRST
+        (view,) = [one for one in await receiver.views() if one["consumer_name"] == str(version)]
+        assert view["task_version"] == min(version + 1, 2**64 - 1)
 
 
 async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver: Bench) -> None:

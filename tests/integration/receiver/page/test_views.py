@@ -121,8 +121,11 @@ def credentials_of(scene: Scene) -> str:
 
 
 @pytest.fixture
-async def scene(node: Node, credentials: dict[str, Any], receiver: Bench, api: Api) -> Scene:
-    """A receiver that has stored some events."""
+async def scene(
+    node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, monkeypatch: pytest.MonkeyPatch
+) -> Scene:
+    """A receiver that has stored some events, and whose page counts all of them at the first visit."""
+    monkeypatch.setattr("receiver.page.facts.COUNTING_S", 30)
     known = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
     store = Store(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
     scene = Scene(
@@ -147,6 +150,7 @@ async def scene(node: Node, credentials: dict[str, Any], receiver: Bench, api: A
     return scene
 
 
+@pytest.mark.long
 async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
     scene: Scene, chromium: Browser, receiver: Bench
 ) -> None:
@@ -175,6 +179,7 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
         assert not set(first[1 : 1 + EVENTS]) & set(older)
 
 
+@pytest.mark.long
 async def test_problems_come_first_and_foreign_text_stays_text(
     scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api, receiver: Bench
 ) -> None:
@@ -221,6 +226,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
         assert await browser.page.title() == f"2 problems – {NAME}"
 
 
+@pytest.mark.long
 async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api) -> None:
     """The image in docs/operations.md shows a receiver whose handler fails for some events."""
     scene.busy(50_000, 3, refused=3)
@@ -242,6 +248,7 @@ async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, ap
         await browser.keep("receiver-page")
 
 
+@pytest.mark.long
 async def test_an_outage_is_explained_and_the_rest_is_still_there(scene: Scene, chromium: Browser) -> None:
     scene.settings = replace(scene.settings, dsn=DSN.parse("mysql://u:hunter22@127.0.0.1:1/none", source="test"))
     scene.busy(900, 3)
@@ -255,6 +262,7 @@ async def test_an_outage_is_explained_and_the_rest_is_still_there(scene: Scene, 
         assert "The database does not answer" in await browser.text()
 
 
+@pytest.mark.long
 async def test_it_says_when_the_receiver_has_stopped(scene: Scene, chromium: Browser) -> None:
     async with watched(chromium) as browser:
         async with scene.served() as url:
@@ -265,6 +273,7 @@ async def test_it_says_when_the_receiver_has_stopped(scene: Scene, chromium: Bro
         browser.complaints.clear()  # the browser mentions the failed request
 
 
+@pytest.mark.long
 async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: Scene, chromium: Browser) -> None:
     scene.outage.begin()
     scene.consumer.connected = False
@@ -290,6 +299,7 @@ async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: 
         await browser.page.get_by_role("heading", name=f"Task {likely_id(-3)}").wait_for()
 
 
+@pytest.mark.long
 async def test_the_browser_asks_for_the_token_once(scene: Scene, chromium: Browser) -> None:
     given = {"username": "anybody", "password": "correct horse battery"}
     async with scene.served(given["password"]) as url, watched(chromium, http_credentials=given) as browser:
@@ -334,6 +344,7 @@ async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
         assert "unreadable" not in (await client.get(f"find?id={likely_id(-58)}")).text
 
 
+@pytest.mark.long
 async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Bench, chromium: Browser) -> None:
     queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
@@ -356,8 +367,8 @@ async def test_a_period_that_was_counted_early_is_counted_again(
         return (await tables(look))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
 
     monkeypatch.setattr(Look, "tables", at_next_visit)
-    for name, seconds in (("RECOUNT_S", 0), ("DATABASE_EVERY_S", 0), ("COUNTING_S", 30)):
-        monkeypatch.setattr(f"receiver.page.facts.{name}", seconds)
+    for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
+        monkeypatch.setattr(f"receiver.page.facts.{name}", 0)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for count in (7, 60):
             await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)

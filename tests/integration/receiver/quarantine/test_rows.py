@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -14,6 +13,7 @@ from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull, State
+from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
@@ -117,15 +117,16 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
             assert row["table"] is None or row["key"] == "PRIMARY", (sql, row)
 
 
-async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(receiver: Bench) -> None:
+async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
+    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("receiver.quarantine.keeper.LAST_S", DEADLINE_S)
     keeper = Keeper(opened(receiver))
     await receiver.sql("RENAME TABLE receiver_quarantine TO elsewhere")
     with capture_logs() as lines:
         async with keeper.running():
             keeper.keep(*facts(1))
-            async with asyncio.timeout(10):
-                while not keeper.failed:
-                    await asyncio.sleep(0.01)
+            await until(lambda: keeper.failed > 0)
             await receiver.sql("RENAME TABLE elsewhere TO receiver_quarantine")
             keeper.keep(*facts(2))
     assert [(line["event"], line["event_id"]) for line in lines] == [("refused event not kept", an_id(1))]

@@ -12,11 +12,12 @@ import pytest
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
-from orbit.sandbox.mysql.server import admin_cursor
 from receiver.inbox.schema import ddl
 from receiver.install import init
 from receiver.upkeep import migrate as module
 from receiver.upkeep.migrate import STEPS, MigrationRefused, Step, migrate
+from tests.support.database import admin
+from tests.support.receiver.commands import Commands
 from tests.support.receiver.interrupted import MORE
 from tests.support.receiver.process import ReceiverProcess, message
 
@@ -25,16 +26,8 @@ if TYPE_CHECKING:
     from tests.support.database.servers import ReceiverDSNs
 
 
-def sql(dsn: DSN, *statements: str) -> list[tuple[object, ...]]:
-    """Run statements as the administrator, and return the rows of the last one."""
-    with admin_cursor(dsn) as cursor:
-        for statement in statements:
-            cursor.execute(statement)
-        return list(cursor.fetchall())
-
-
-def comment(dsn: DSN) -> str:
-    ((text,),) = sql(
+async def comment(dsn: DSN) -> str:
+    ((text,),) = await admin.sql(
         dsn,
         "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
         " AND TABLE_NAME = 'receiver_quarantine'",
@@ -43,30 +36,24 @@ def comment(dsn: DSN) -> str:
 
 
 @pytest.fixture
-def old(receiver_dsns: ReceiverDSNs) -> ReceiverDSNs:
+async def old(receiver_dsns: ReceiverDSNs) -> ReceiverDSNs:
     """A database with the two tables of the first version, and an account that can migrate it."""
-    sql(receiver_dsns.admin, *ddl())
-    sql(
-        receiver_dsns.admin,
-        f"GRANT SELECT ON `{receiver_dsns.init.database}`.* TO '{receiver_dsns.init.user}'@'%'",
-    )
+    for statement in (*ddl(), f"GRANT SELECT ON `{receiver_dsns.init.database}`.* TO '{receiver_dsns.init.user}'@'%'"):
+        await admin.sql(receiver_dsns.admin, statement)
     return receiver_dsns
 
 
 NOTHING = "nothing to do: the tables have the version of this receiver"
 
 
-async def ran(dsn: DSN, *options: str) -> tuple[int, str, list[str]]:
-    async with ReceiverProcess("migrate", *options, variables={"ORBIT_RECEIVER_DSN": dsn.render()}) as process:
-        code, out = await process.ended()
-    return code, out, process.noise
+async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, old: ReceiverDSNs) -> None:
+    async def answer(dsn: DSN, *options: str) -> tuple[int, str, list[str]]:
+        return (await ran.one("migrate", *options, variables={"ORBIT_RECEIVER_DSN": dsn.render()}))[:3]
 
-
-async def test_a_check_says_what_is_missing_and_changes_nothing(old: ReceiverDSNs) -> None:
     missing = [f"missing: create the table receiver_{name}" for name in ("quarantine", "state")]
-    assert await ran(old.run, "--check") == (1, "missing_steps=2\n", missing)
-    assert await ran(old.init) == (0, "version=3\n", [one.replace("missing", "done") for one in missing])
-    assert await ran(old.run, "--check") == (0, "version=3\n", [NOTHING])
+    assert await answer(old.run, "--check") == (1, "missing_steps=2\n", missing)
+    assert await answer(old.init) == (0, "version=3\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=3\n", [NOTHING])
 
 
 async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
@@ -82,12 +69,12 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
             await impatient(old.admin)
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert comment(old.admin) == "Result Inbox, version 4"
+    assert await comment(old.admin) == "Result Inbox, version 4"
     assert [step.version for step in await migrate(old.admin, steps=MORE)] == [5]
-    assert comment(old.admin) == "Result Inbox, version 5"
+    assert await comment(old.admin) == "Result Inbox, version 5"
     # The deploy script of an older receiver still works, and leaves the newer tables alone.
     assert list(await migrate(old.admin, steps=STEPS)) == []
-    assert comment(old.admin) == "Result Inbox, version 5"
+    assert await comment(old.admin) == "Result Inbox, version 5"
 
 
 HELD: Final = Step(
@@ -108,7 +95,7 @@ async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
     monkeypatch.setattr(Hosts.__init__, "__kwdefaults__", {"longest_use_s": -1.0})
     several = replace(old.admin, hosts=(old.admin.hosts[0], old.admin.hosts[0]))
     assert [step.version for step in await migrate(several, steps=[HELD])] == [2]
-    assert sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]
+    assert await admin.sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]
 
 
 async def impatient(dsn: DSN) -> None:
@@ -127,15 +114,15 @@ async def impatient(dsn: DSN) -> None:
     ],
 )
 async def test_tables_that_somebody_changed_are_refused_by_name(old: ReceiverDSNs, change: str, reason: str) -> None:
-    sql(old.admin, change)
+    await admin.sql(old.admin, change)
     with pytest.raises(MigrationRefused, match=reason):
         await migrate(old.init)
-    assert "receiver_quarantine" not in {row[0] for row in sql(old.admin, "SHOW TABLES")}
+    assert "receiver_quarantine" not in {row[0] for row in await admin.sql(old.admin, "SHOW TABLES")}
 
 
 async def test_a_quarantine_without_its_version_is_refused(old: ReceiverDSNs) -> None:
     await migrate(old.init)
-    sql(old.admin, "ALTER TABLE receiver_quarantine COMMENT 'mine'")
+    await admin.sql(old.admin, "ALTER TABLE receiver_quarantine COMMENT 'mine'")
     with pytest.raises(MigrationRefused, match="does not say which version"):
         await migrate(old.init, check=True)
 
@@ -144,7 +131,7 @@ async def test_an_account_without_a_privilege_changes_nothing(old: ReceiverDSNs)
     with pytest.raises(NotCommitted) as raised:
         await migrate(old.run)
     assert raised.value.errno == 1142
-    sql(old.admin, f"REVOKE SELECT ON `{old.init.database}`.* FROM '{old.init.user}'@'%'")
+    await admin.sql(old.admin, f"REVOKE SELECT ON `{old.init.database}`.* FROM '{old.init.user}'@'%'")
     with pytest.raises(MigrationRefused, match="it also needs the privilege SELECT"):
         await migrate(old.init)
 

@@ -23,15 +23,13 @@ from receiver.quarantine.retry import retry
 from receiver.quarantine.rows import Quarantine
 from receiver.upkeep import prune as module
 from receiver.upkeep.prune import Pruned, Pruner, PruneRefused
-from tests.support.receiver.bench import NAME
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.bench import NAME, PATIENT
 from tests.support.receiver.process import ReceiverProcess, message
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from orbit.mysql.dsn import DSN
-    from orbit.sandbox import MySQLServer
     from tests.support.receiver.bench import Bench
 
 LATER = datetime.now(UTC).replace(tzinfo=None) + timedelta(days=1)
@@ -44,7 +42,15 @@ def pruner(dsn: DSN) -> Pruner:
 
 async def shortened(receiver: Bench, before: datetime = LATER, **given: Any) -> Pruned:
     async with pruner(receiver.dsns.run) as one:
-        return await one.results(before, **{"without": (), "dry_run": False, **given})
+        pruned = await one.results(before, **{"without": (), "dry_run": False, **given})
+    await unlocked(receiver)
+    return pruned
+
+
+async def unlocked(receiver: Bench) -> None:
+    """Wait until the server has noticed that the session with the lock of `prune` has ended."""
+    free = module._LOCK.text.replace("GET_LOCK", "IS_FREE_LOCK").replace(", 0)", ") AS free")
+    await eventually(lambda: receiver.sql(free), lambda rows: rows[0]["free"])
 
 
 async def problems(receiver: Bench) -> set[tuple[str, str | None]]:
@@ -101,12 +107,11 @@ async def test_what_a_pruned_event_can_still_repair_is_repaired(receiver: Bench)
 
 
 @pytest.fixture
-async def deleting(receiver: Bench, mysql: MySQLServer) -> Iterator[DSN]:
+async def deleting(receiver: Bench) -> DSN:
     """An account that may also delete rows."""
     dsn = receiver.dsns.run
     await receiver.sql(f"GRANT DELETE ON `{dsn.database}`.* TO %s@'%%'", dsn.user)
-    yield dsn
-    await receiver.sql(f"REVOKE DELETE ON `{dsn.database}`.* FROM %s@'%%'", dsn.user)
+    return dsn
 
 
 async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(receiver: Bench, deleting: DSN) -> None:
@@ -170,11 +175,12 @@ async def test_without_the_privilege_nothing_is_deleted(receiver: Bench) -> None
 
 async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result=1))
-    lane = receiver.lane()
-    await lane.read(lambda tx: tx.fetch(module._LOCK), budget_s=5)
+    lane = receiver.lane(times=PATIENT)
+    await lane.read(lambda tx: tx.fetch(module._LOCK), budget_s=30)
     with pytest.raises(PruneRefused, match="is running"):
         await shortened(receiver)
     await lane.close()
+    await unlocked(receiver)
     assert (await shortened(receiver)).events == 1
 
 
@@ -221,17 +227,8 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
         assert (await process.ended())[0] == -signal.SIGKILL
     assert ["xxx" in row["event"] for row in await receiver.inbox()] == [False] * 2 + [True] * 4
     assert await problems(receiver) == set()
-    async with asyncio.timeout(30):
-        while (done := await tried(receiver)) is None:
-            await asyncio.sleep(0.05)  # the server has not noticed yet that the process is gone
-    assert done.events == 4
-
-
-async def tried(receiver: Bench) -> Pruned | None:
-    try:
-        return await shortened(receiver)
-    except PruneRefused:
-        return None
+    await unlocked(receiver)
+    assert (await shortened(receiver)).events == 4
 
 
 async def test_a_check_finds_nothing_while_whole_tasks_go(
@@ -250,7 +247,6 @@ async def test_a_check_finds_nothing_while_whole_tasks_go(
 
 
 async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
-    await receiver.sql("SET SESSION cte_max_recursion_depth = 100000")
     with_rows = (
         "INSERT INTO receiver_inbox WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900)"
         f" SELECT '{NAME}', '{QUEUE}', LPAD(HEX(i * 1000 + %s), 32, '0'), '{{}}', '', 1, NOW() FROM n"
