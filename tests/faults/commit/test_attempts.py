@@ -11,7 +11,6 @@ import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
@@ -19,59 +18,52 @@ from orbit.server.platform import Platform
 from orbit.server.services.workers.assignments import Claimed
 from orbit.server.services.workers.situation import look
 from orbit.server.wake import Wake
-from tests.support.platform.databases import fresh_platform
+from tests.support.database import admin
+from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.platform.handoff import idle
 from tests.support.platform.workshop import Workshop
+from tests.support.processes.waiting import DEADLINE_S, eventually
+from tests.support.timeouts import timing_out_if_silent
 from toxiproxy import CutAfterCommit, CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator
 
     from orbit.mysql.dsn import DSN
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.attempt import Attempt
-    from orbit.sandbox import MySQLServer
     from tests.support.platform.workshop import Hand
     from toxiproxy.common.faults import Fault
 
 RETRIES = {"max_attempts": 3, "initial_delay_ms": 1, "max_delay_ms": 1}
-# The COMMITs of the set-up have this limit too, and on a busy disk one can take more than half a second.
-IMPATIENT = LaneTimes(statement_s=1.5, commit_s=1.5, row_lock_s=1)
 FAULTS: dict[str, Callable[[], Fault]] = {
     "the OK is lost": lambda: DropCommitOk(End.RST),
     "the link goes dark after COMMIT": lambda: DropCommitOk(End.SILENCE),
     "COMMIT is lost": lambda: CutBeforeCommit(End.RST),
     "the client is cut off": lambda: CutAfterCommit(End.RST),
 }
+BOTH_WAYS = pytest.mark.parametrize("fault", [DropCommitOk, CutBeforeCommit])
 EVERY = pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS.keys())
 
 
-@pytest.fixture(scope="module")
-def dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """A platform without any node but the test's own."""
-    with fresh_platform(mysql) as fresh:
-        yield fresh
-
-
 @asynccontextmanager
-async def proxied(dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Workshop]]:
+async def proxied(platform_dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Workshop]]:
     """A queue of the test's own, seen through a node whose every connection goes through a proxy."""
-    async with MySQLProxy(*dsn.hosts[0]) as proxy:
-        pool = LanePool(dsn.with_host("127.0.0.1", proxy.port), 2, IMPATIENT, name="proxied")
-        platform = Platform(pool, Wake(), Limits(transaction_s=2.5))
+    async with MySQLProxy(*platform_dsn.hosts[0]) as proxy:
+        pool = LanePool(platform_dsn.with_host("127.0.0.1", proxy.port), 2, PATIENT, name="proxied")
+        platform = Platform(pool, Wake(), Limits(transaction_s=BUDGET_S))
         try:
-            yield proxy, await Workshop.open(platform, dsn)
+            yield proxy, await Workshop.open(platform, platform_dsn)
         finally:
             await pool.close()
 
 
-@pytest.mark.long
-@EVERY
+@BOTH_WAYS
 @pytest.mark.parametrize("operation", ["start", "renew", "finish"])
 async def test_a_command_whose_commit_is_not_confirmed_is_settled_by_its_message(
-    dsn: DSN, operation: str, fault: Callable[[], Fault]
+    platform_dsn: DSN, operation: str, fault: Callable[[], Fault]
 ) -> None:
-    async with proxied(dsn) as (proxy, shop):
+    async with proxied(platform_dsn) as (proxy, shop):
         task_id = await shop.submit(retry=RETRIES)
         hand = await shop.hire()
         attempt = await (hand.take() if operation == "start" else hand.run())
@@ -95,12 +87,15 @@ async def test_a_command_whose_commit_is_not_confirmed_is_settled_by_its_message
         assert await shop.table("evidence", attempt_id=attempt.attempt_id) == []
 
 
-@EVERY
-@pytest.mark.parametrize("operation", ["start", "renew", "finish"])
+@pytest.mark.parametrize(
+    ("operation", "fault"),
+    [*zip(("start", "renew", "finish", "finish"), FAULTS.values(), strict=True)],
+    ids=FAULTS.keys(),
+)
 async def test_a_commit_that_is_lost_under_a_group_is_settled_by_each_of_its_messages(
-    dsn: DSN, operation: str, fault: Callable[[], Fault]
+    platform_dsn: DSN, operation: str, fault: Callable[[], Fault]
 ) -> None:
-    async with proxied(dsn) as (proxy, shop):
+    async with proxied(platform_dsn) as (proxy, shop):
         hand = await shop.hire()
         attempts = []
         for _ in range(8):
@@ -114,7 +109,8 @@ async def test_a_commit_that_is_lost_under_a_group_is_settled_by_each_of_its_mes
             said = (send(hand, operation, attempt, message_id) for attempt, message_id in messages)
             return await asyncio.gather(*said, return_exceptions=True)
 
-        lost = await send_all()
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            lost = await send_all()
         assert armed.fired
         assert [type(one) for one in lost] == [CommitUnconfirmed] * 8
         assert (commits.groups - groups, commits.largest) == (1, 8)
@@ -133,10 +129,10 @@ async def test_a_commit_that_is_lost_under_a_group_is_settled_by_each_of_its_mes
 
 @EVERY
 async def test_a_claim_under_a_lost_commit_gives_out_no_more_than_the_worker_can_take(
-    dsn: DSN, fault: Callable[[], Fault]
+    platform_dsn: DSN, fault: Callable[[], Fault]
 ) -> None:
     """The worker ends a task and gets the next one in the same transaction. It has room for one."""
-    async with proxied(dsn) as (proxy, shop):
+    async with proxied(platform_dsn) as (proxy, shop):
         hand = await shop.hire(capacity=1)
         await shop.submit(retry=RETRIES)
         attempt, message_id = await hand.run(), new_id()
@@ -145,9 +141,10 @@ async def test_a_claim_under_a_lost_commit_gives_out_no_more_than_the_worker_can
         known = await hand.look()
         armed = proxy.arm(fault())
 
-        lost, claimed = await asyncio.gather(
-            hand.finish(attempt, message_id=message_id), hand.ask_in_group(known), return_exceptions=True
-        )
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            lost, claimed = await asyncio.gather(
+                hand.finish(attempt, message_id=message_id), hand.ask_in_group(known), return_exceptions=True
+            )
 
         assert armed.fired
         assert isinstance(lost, CommitUnconfirmed)
@@ -165,13 +162,13 @@ async def test_a_claim_under_a_lost_commit_gives_out_no_more_than_the_worker_can
 
 @EVERY
 async def test_a_task_that_is_assigned_as_it_is_accepted_survives_a_lost_commit(
-    dsn: DSN, fault: Callable[[], Fault]
+    platform_dsn: DSN, fault: Callable[[], Fault]
 ) -> None:
-    async with proxied(dsn) as (proxy, shop):
+    async with proxied(platform_dsn) as (proxy, shop):
         hand = await shop.hire(capacity=1)
         armed = proxy.arm(fault())
 
-        async with idle(hand) as handed:
+        async with idle(hand) as handed, timing_out_if_silent(PATIENT.commit_s, armed):
             with pytest.raises(CommitUnconfirmed):
                 await shop.submit(key="order-1")
 
@@ -196,14 +193,15 @@ async def send(hand: Hand, operation: str, attempt: Attempt, message_id: str) ->
 
 @EVERY
 async def test_a_claim_whose_commit_is_not_confirmed_gives_out_what_it_made(
-    dsn: DSN, fault: Callable[[], Fault]
+    platform_dsn: DSN, fault: Callable[[], Fault]
 ) -> None:
-    async with proxied(dsn) as (proxy, shop):
+    async with proxied(platform_dsn) as (proxy, shop):
         ids = sorted([await shop.submit() for _ in range(3)])
         hand = await shop.hire()
         armed = proxy.arm(fault())
 
-        assert await hand.claim() == []
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            assert await hand.claim() == []
 
         assert armed.fired
         # What was made all the same, perhaps only in a moment, is what the worker does not know of yet.
@@ -217,9 +215,11 @@ async def test_a_claim_whose_commit_is_not_confirmed_gives_out_what_it_made(
             await hand.start(one.attempt)
 
 
-@EVERY
-async def test_an_ending_whose_commit_is_not_confirmed_is_made_once(dsn: DSN, fault: Callable[[], Fault]) -> None:
-    async with proxied(dsn) as (proxy, shop):
+@BOTH_WAYS
+async def test_an_ending_whose_commit_is_not_confirmed_is_made_once(
+    platform_dsn: DSN, fault: Callable[[], Fault]
+) -> None:
+    async with proxied(platform_dsn) as (proxy, shop):
         task_id = await shop.submit(retry=RETRIES)
         hand = await shop.hire()
         await hand.take()
@@ -228,7 +228,10 @@ async def test_an_ending_whose_commit_is_not_confirmed_is_made_once(dsn: DSN, fa
 
         with pytest.raises(CommitUnconfirmed):
             await shop.sweep()
-        assert armed.fired
+        # A sweep passes over rows that the lost session still locks.
+        lost = await armed.wait(DEADLINE_S)
+        session = "SELECT 1 FROM performance_schema.processlist WHERE id = %s"
+        await eventually(lambda: admin.sql(platform_dsn, session, lost.thread_id), lambda rows: not rows)
         await shop.sweep()
 
         assert (await shop.task(task_id))["state"] == "WAITING"

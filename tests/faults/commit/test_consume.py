@@ -100,7 +100,7 @@ async def test_a_commit_still_in_doubt_at_the_end_of_a_drain_is_not_acknowledged
         await armed.wait(30)
         process.send(signal.SIGTERM)
         (line,) = await process.logged(outcome("unconfirmed"))
-        assert await process.ended(10) == (0, "")
+        assert await process.ended() == (0, "")
     assert line["failure"] == "CommitUnconfirmed"
     release.set()
     await armed.wait_finished(30)

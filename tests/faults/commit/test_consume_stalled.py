@@ -10,7 +10,7 @@ import pytest
 
 from orbit.protocol.limits import Limits
 from tests.support.database.held_flush import BINARY_LOG, held_flush
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.servers import in_thread, new_receiver
 from tests.support.database.stalls import waiting_for_a_replica
 from tests.support.platform.nodes import running_node
 from tests.support.receiver.bench import bench
@@ -54,7 +54,6 @@ def stalling(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Stallin
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("stalling", "stored_before"),
     [("replica", 0), ("disk", 1)],
@@ -69,7 +68,7 @@ async def test_commits_that_stand_still_spend_no_second_attempt(
     platform_dsn: DSN,
     stored_before: int,
 ) -> None:
-    accounts = receiver_accounts(stalling.server, stalling.server.create_database("receiver"))
+    accounts = await new_receiver(stalling.server)
     async with (
         bench(accounts) as receiver,
         running_node(platform_dsn, limits=Limits(delivery_lease_s=12.0)) as node,
@@ -85,7 +84,7 @@ async def test_commits_that_stand_still_spend_no_second_attempt(
             await until_deliveries(
                 platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows] == ["ACKED"] * stored_before
             )
-            with stalling.stall():
+            async with in_thread(stalling.stall()):
                 for _ in range(EVENTS):
                     await cancelled_task(api)
                 await process.logged(message("database does not confirm commits"))
@@ -109,10 +108,11 @@ async def test_commits_that_stand_still_spend_no_second_attempt(
         assert {view["applied_events"] for view in await receiver.views()} == {1}
 
 
+@pytest.mark.long
 async def test_a_start_is_refused_while_commits_stand_still(
     tmp_path: Path, own_mysql: MySQLServer, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
-    accounts = receiver_accounts(own_mysql, own_mysql.create_database("receiver"))
+    accounts = await new_receiver(own_mysql)
     async with bench(accounts):
         subscription_id = await subscribe(api)
         await cancelled_task(api)
@@ -123,7 +123,7 @@ async def test_a_start_is_refused_while_commits_stand_still(
             await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
             process.send(signal.SIGTERM)
             assert await process.ended() == (0, "")
-        with waiting_for_a_replica(own_mysql):
+        async with in_thread(waiting_for_a_replica(own_mysql)):
             await cancelled_task(api)
             async with ReceiverProcess("consume", variables=variables) as process:
                 assert await process.ended() == (1, "")

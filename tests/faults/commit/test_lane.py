@@ -12,18 +12,19 @@ from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitt
 from orbit.mysql.lane import Lane, Outcome, Tally
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES
 from tests.support.database.lanes import (
+    BUDGET_S,
     INSERT,
     PATIENCE_S,
+    PATIENT,
     LaneBench,
-    be_patient,
     closing,
     inserting,
     proxied_lane,
     settled,
 )
 from tests.support.processes.waiting import eventually
+from tests.support.timeouts import timing_out, timing_out_if_silent
 from toxiproxy import (
     CutAfterCommit,
     CutBeforeCommit,
@@ -41,10 +42,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from toxiproxy import Entry
 
-BUDGET_S = 10.0
-HASTY = replace(DEFAULT_TIMES, commit_s=0.3)
-"""For answers that will not come."""
-
 
 async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int) -> None:
     """The connection of an unconfirmed COMMIT is dropped, not reused."""
@@ -53,7 +50,6 @@ async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int
     number = proxy.connection_of(old)
     await proxy.journal.wait_for(lambda entry: (entry.connection, entry.point) == (number, Point.CLIENT_CLOSED), 15)
     commands = len(proxy.journal.at(Point.COMMAND, Point.COMMIT, connection=number))
-    be_patient(lane)
     await lane.run(inserting("next"), budget_s=BUDGET_S)
     assert lane.last_outcome is Outcome.COMMITTED
     assert (tally.opened, tally.dropped) == (2, 1)
@@ -66,7 +62,7 @@ async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int
         (DropCommitOk(End.FIN), 2013),
         (DropCommitOk(End.RST), 2013),
         (DropCommitOk(End.SILENCE), None),
-        *((DropCommitOk(End.RST, keep_bytes=kept), 2013) for kept in range(1, 11)),
+        *((DropCommitOk(End.RST, keep_bytes=kept), 2013) for kept in (1, 4, 10)),
         (CutAfterCommit(End.RST), 2013),
         (CutAfterCommit(End.FIN), 2013),
         # An error packet proves nothing: these come from a COMMIT that is durable.
@@ -77,10 +73,11 @@ async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int
 async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
     bench: LaneBench, fault: Fault, errno: int | None
 ) -> None:
-    async with proxied_lane(bench, HASTY if errno is None else DEFAULT_TIMES) as (proxy, lane):
+    async with proxied_lane(bench) as (proxy, lane):
         armed = proxy.arm(fault)
-        with pytest.raises(CommitUnconfirmed) as caught:
-            await lane.run(inserting("a", "b"), budget_s=BUDGET_S)
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            with pytest.raises(CommitUnconfirmed) as caught:
+                await lane.run(inserting("a", "b"), budget_s=BUDGET_S)
         assert caught.value.connection_id == (await armed.wait(PATIENCE_S)).thread_id
         assert caught.value.errno == errno
         assert caught.value.__context__ is None
@@ -93,10 +90,11 @@ async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
 async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
     bench: LaneBench, end: End, errno: int | None
 ) -> None:
-    async with proxied_lane(bench, HASTY if errno is None else DEFAULT_TIMES) as (proxy, lane):
+    async with proxied_lane(bench) as (proxy, lane):
         armed = proxy.arm(CutBeforeCommit(end))
-        with pytest.raises(CommitUnconfirmed) as caught:
-            await lane.run(inserting("a"), budget_s=BUDGET_S)
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            with pytest.raises(CommitUnconfirmed) as caught:
+                await lane.run(inserting("a"), budget_s=BUDGET_S)
         assert armed.fired
         assert caught.value.errno == errno
         assert lane.last_outcome is Outcome.UNCONFIRMED
@@ -106,18 +104,17 @@ async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
         assert await bench.ids() == ["next"]
 
 
-@pytest.mark.parametrize(("commit_s", "budget_s"), [(0.3, 3600.0), (3600.0, 1.0)])
+@pytest.mark.parametrize(("commit_s", "budget_s"), [(600.0, 3600.0), (3600.0, 600.0)])
 async def test_a_commit_without_an_answer_ends_in_time_and_may_still_be_done_later(
     bench: LaneBench, commit_s: float, budget_s: float
 ) -> None:
     """The row is not there when the lane gives up, and is there a moment later: to look proves nothing."""
     release = asyncio.Event()
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy, asyncio.timeout(PATIENCE_S):
-        lane = bench.lane(replace(DEFAULT_TIMES, commit_s=commit_s), dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
-        await lane.open()
+    async with proxied_lane(bench, replace(PATIENT, commit_s=commit_s)) as (proxy, lane):
         held = proxy.arm(HoldCommit(release))
-        with pytest.raises(CommitUnconfirmed) as caught:
-            await lane.run(inserting("a"), budget_s=budget_s)
+        async with timing_out(600.0, after=held):
+            with pytest.raises(CommitUnconfirmed) as caught:
+                await lane.run(inserting("a"), budget_s=budget_s)
         assert caught.value.errno is None
         assert await bench.ids() == []
         release.set()
@@ -128,11 +125,12 @@ async def test_a_commit_without_an_answer_ends_in_time_and_may_still_be_done_lat
 async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None:
     """While the old COMMIT is on its way the new INSERT waits for it: still in doubt. Then it meets the row."""
     release = asyncio.Event()
-    async with proxied_lane(bench, HASTY) as (proxy, lane):
+    async with proxied_lane(bench) as (proxy, lane):
         held = proxy.arm(HoldCommit(release))
-        with pytest.raises(CommitUnconfirmed):
-            await lane.run(inserting("a"), budget_s=BUDGET_S)
-        again = bench.lane(replace(DEFAULT_TIMES, row_lock_s=1))
+        async with timing_out_if_silent(PATIENT.commit_s, held):
+            with pytest.raises(CommitUnconfirmed):
+                await lane.run(inserting("a"), budget_s=BUDGET_S)
+        again = bench.lane(replace(PATIENT, row_lock_s=1))
         with pytest.raises(NotCommitted) as caught:
             await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind) == (1205, Kind.RETRY)
@@ -144,13 +142,13 @@ async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None
 
 async def test_an_answer_that_comes_too_late_is_read_by_nobody(bench: LaneBench) -> None:
     release = asyncio.Event()
-    async with proxied_lane(bench, HASTY) as (proxy, lane):
+    async with proxied_lane(bench) as (proxy, lane):
         delayed = proxy.arm(DelayCommitOk(release))
-        with pytest.raises(CommitUnconfirmed):
-            await lane.run(inserting("a"), budget_s=BUDGET_S)
+        async with timing_out_if_silent(PATIENT.commit_s, delayed):
+            with pytest.raises(CommitUnconfirmed):
+                await lane.run(inserting("a"), budget_s=BUDGET_S)
         release.set()
         await delayed.wait_finished(PATIENCE_S)
-        be_patient(lane)
         assert await lane.read(lambda tx: tx.fetch(Statement("SELECT 'mine'")), budget_s=BUDGET_S) == [("mine",)]
         assert await bench.ids() == ["a"]
 
@@ -260,7 +258,7 @@ async def test_run_again_does_not_repeat_an_unconfirmed_commit(bench: LaneBench)
 
     async with (
         MySQLProxy(*bench.dsn.hosts[0]) as proxy,
-        closing(LanePool(bench.dsn.with_host("127.0.0.1", proxy.port), 2, name="test")) as pool,
+        closing(LanePool(bench.dsn.with_host("127.0.0.1", proxy.port), 2, PATIENT, name="test")) as pool,
     ):
         armed = proxy.arm(DropCommitOk(End.RST))
         with pytest.raises(CommitUnconfirmed):

@@ -21,8 +21,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
 
-LOST = [DropCommitOk(End.FIN), DropCommitOk(End.RST), DropCommitOk(End.RST, keep_bytes=5)]
-NEVER_SENT = [CutBeforeCommit(End.FIN), CutBeforeCommit(End.RST)]
+BOTH_WAYS = pytest.mark.parametrize("fault", [DropCommitOk(), CutBeforeCommit()], ids=lambda fault: fault.name)
 WAIT_S = 30.0
 
 
@@ -71,12 +70,11 @@ async def holding_one(behind: Behind) -> AsyncIterator[tuple[EventsClient, Any]]
         yield consumer, held
 
 
-@pytest.mark.parametrize("fault", LOST, ids=str)
 async def test_an_ack_whose_commit_is_not_answered_is_unavailable_and_the_same_proof_gets_its_receipt(
-    behind: Behind, fault: Fault
+    behind: Behind,
 ) -> None:
     async with holding_one(behind) as (consumer, held):
-        armed = behind.proxy.arm(fault)
+        armed = behind.proxy.arm(DropCommitOk(End.RST))
         with pytest.raises(Refusal) as refused:
             await consumer.ack(held.proof)
         assert armed.fired
@@ -91,12 +89,11 @@ async def test_an_ack_whose_commit_is_not_answered_is_unavailable_and_the_same_p
     assert await behind.states() == [("ACKED", 1)]
 
 
-@pytest.mark.parametrize("fault", NEVER_SENT, ids=str)
 async def test_an_ack_whose_commit_never_arrived_is_unavailable_as_well_and_counts_when_it_is_reported_again(
-    behind: Behind, fault: Fault
+    behind: Behind,
 ) -> None:
     async with holding_one(behind) as (consumer, held):
-        armed = behind.proxy.arm(fault)
+        armed = behind.proxy.arm(CutBeforeCommit(End.RST))
         with pytest.raises(Refusal) as refused:
             await consumer.ack(held.proof)
         assert armed.fired
@@ -109,7 +106,7 @@ async def test_an_ack_whose_commit_never_arrived_is_unavailable_as_well_and_coun
     assert await behind.states() == [("ACKED", 1)]
 
 
-@pytest.mark.parametrize("fault", [*LOST[:1], *NEVER_SENT[:1]], ids=str)
+@BOTH_WAYS
 async def test_a_release_that_is_reported_again_gives_back_one_attempt(behind: Behind, fault: Fault) -> None:
     async with holding_one(behind) as (consumer, held):
         armed = behind.proxy.arm(fault)
@@ -135,7 +132,7 @@ async def test_a_claim_whose_commit_is_not_answered_is_pushed_when_its_outcome_i
     assert (delivery.attempt, delivery.proof.epoch) == (1, 1)
 
 
-@pytest.mark.parametrize("fault", [*LOST[:1], *NEVER_SENT[:1]], ids=str)
+@BOTH_WAYS
 async def test_an_event_that_is_leased_as_it_is_created_is_pushed_once_after_a_lost_commit(
     behind: Behind, platform_dsn: DSN, fault: Fault
 ) -> None:

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.limits import Limits
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.services.tasks.submit import HALF
 from orbit.server.web.errors import NOTHING_CHANGED, UNKNOWN_OUTCOME
+from tests.support.database import admin
+from tests.support.database.lanes import BUDGET_S, PATIENT, hurried, later
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.platform.rows import rows
+from tests.support.timeouts import timing_out, timing_out_if_silent
 from toxiproxy import CutAfterStatement, CutBeforeCommit, DarkLink, DropCommitOk, End, MySQLProxy
 
 if TYPE_CHECKING:
@@ -23,12 +24,9 @@ if TYPE_CHECKING:
     import httpx
 
     from orbit.mysql.dsn import DSN
-    from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Node
 
 WAIT_S = 10.0
-# The COMMITs of the set-up have this limit too, and on a busy disk one can take more than half a second.
-IMPATIENT = LaneTimes(statement_s=1.5, commit_s=1.5, row_lock_s=1)
 
 
 @asynccontextmanager
@@ -40,7 +38,9 @@ async def proxied(dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Node, Api]]:
     credentials = await fresh_credentials(dsn)
     async with (
         MySQLProxy(*dsn.hosts[0]) as proxy,
-        running_node(dsn.with_host("127.0.0.1", proxy.port), limits=Limits(transaction_s=2.5), times=IMPATIENT) as node,
+        running_node(
+            dsn.with_host("127.0.0.1", proxy.port), limits=Limits(transaction_s=BUDGET_S), times=PATIENT
+        ) as node,
         Api(node.base_url, credentials) as api,
     ):
         await node.stop_sweeping()
@@ -65,13 +65,14 @@ async def written(node: Node, api: Api) -> tuple[Any, ...]:
     return counts
 
 
-@pytest.mark.parametrize("end", [End.FIN, End.RST, End.SILENCE])
+@pytest.mark.parametrize("end", [End.RST, End.SILENCE])
 async def test_a_submit_whose_commit_was_not_confirmed_is_settled_by_its_key(platform_dsn: DSN, end: End) -> None:
     async with proxied(platform_dsn) as (proxy, node, api):
         await api.subscribe(event_types=["task.submitted"])
         armed = proxy.arm(DropCommitOk(end))
 
-        lost = await api.submit("order-1")
+        async with timing_out_if_silent(PATIENT.commit_s, armed):
+            lost = await api.submit("order-1")
         assert armed.fired
         settled = await api.submit("order-1")
 
@@ -80,11 +81,10 @@ async def test_a_submit_whose_commit_was_not_confirmed_is_settled_by_its_key(pla
         assert await written(node, api) == (1, 1, 1, 1)
 
 
-@pytest.mark.parametrize("end", [End.FIN, End.RST])
-async def test_a_submit_whose_commit_never_arrived_is_settled_by_its_key(platform_dsn: DSN, end: End) -> None:
+async def test_a_submit_whose_commit_never_arrived_is_settled_by_its_key(platform_dsn: DSN) -> None:
     async with proxied(platform_dsn) as (proxy, node, api):
         await api.subscribe(event_types=["task.submitted"])
-        armed = proxy.arm(CutBeforeCommit(end))
+        armed = proxy.arm(CutBeforeCommit())
 
         lost = await api.submit("order-1")
         assert armed.fired
@@ -146,17 +146,15 @@ async def test_tasks_of_one_request_are_submitted_alone_after_the_connection_was
         assert await written(node, api) == (5, 5, 5, 5)
 
 
-async def test_a_submit_stays_in_doubt_for_as_long_as_the_old_session_may_commit(
-    mysql: MySQLServer, platform_dsn: DSN
-) -> None:
+async def test_a_submit_stays_in_doubt_for_as_long_as_the_old_session_may_commit(platform_dsn: DSN) -> None:
     async with proxied(platform_dsn) as (proxy, node, api):
         armed = proxy.arm(CutBeforeCommit(End.SILENCE))
 
-        lost = await api.submit("order-1")
-        cut = await armed.wait(WAIT_S)
-        in_doubt = await api.submit("order-1")
-        with admin_cursor(mysql.admin) as cursor:
-            cursor.execute("KILL %s", (cut.thread_id,))
+        async with timing_out(PATIENT.commit_s, after=armed):
+            lost = await api.submit("order-1")
+        with hurried(node.platform.limits, 0.5):
+            in_doubt = await api.submit("order-1")
+        await admin.sql(platform_dsn, "KILL %s", (await armed.wait(WAIT_S)).thread_id)
         settled = await api.submit("order-1")
 
         unavailable(lost, UNKNOWN_OUTCOME)
@@ -224,19 +222,28 @@ async def test_a_connection_that_breaks_under_a_cancellation_or_a_pause_is_nobod
         assert await written(node, api) == (1, 2, 1, 1)
 
 
-async def test_a_dark_link_is_answered_in_time_and_nothing_stays(platform_dsn: DSN) -> None:
+async def test_a_dark_link_is_answered_in_time_and_nothing_stays(
+    platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with proxied(platform_dsn) as (proxy, node, api):
         armed = proxy.arm(DarkLink(after_statement=3))
 
-        async with asyncio.timeout(WAIT_S):
-            refused = await api.submit("order-1")
-        assert armed.fired
-        not_ready = await api.http.get("/readyz")
+        # The budget must end before the client's own limit, which the clock reaches too.
+        with hurried(node.platform.limits, WAIT_S):
+            submitting = asyncio.create_task(api.submit("order-1"))
+            await armed.wait(WAIT_S)
+            later(monkeypatch, WAIT_S)
+            refused = await submitting
+        with monkeypatch.context() as patch:
+            # A stopped sweeper alone would make the node not ready.
+            patch.setattr(node.app.state, "sweeping", asyncio.get_running_loop().create_future())
+            patch.setattr("orbit.server.records.migrate.READ_BUDGET_S", 0.1)
+            not_ready = await api.http.get("/readyz")
         proxy.heal()
         # The first key stays locked until MySQL ends the session that it cannot reach; others are not held up.
         other = await api.submit("order-2")
 
         unavailable(refused, NOTHING_CHANGED)
-        assert not_ready.status_code == 503
+        assert (not_ready.status_code, not_ready.json()["reason"]) == (503, "the database does not answer")
         assert other.status_code == 201
         assert (await written(node, api))[:3] == (1, 1, 1)

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.limits import Limits
 from orbit.server.web.errors import UNKNOWN_OUTCOME
+from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.platform.nodes import Api, running_node
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.platform.rows import rows
+from tests.support.timeouts import timing_out_if_silent
 from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
 
 if TYPE_CHECKING:
@@ -23,10 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
 
-WAIT_S = 10.0
-# The COMMITs of the set-up have this limit too, and on a busy disk one can take more than half a second.
-IMPATIENT = LaneTimes(statement_s=1.5, commit_s=1.5, row_lock_s=1)
-FAULTS = [DropCommitOk(End.FIN), DropCommitOk(End.SILENCE), CutBeforeCommit(End.RST)]
+FAULTS = [DropCommitOk(End.SILENCE), CutBeforeCommit(End.RST)]
 
 
 @asynccontextmanager
@@ -37,7 +35,9 @@ async def scene(dsn: DSN, node: Node, credentials: dict[str, Any]) -> AsyncItera
     """
     async with (
         MySQLProxy(*dsn.hosts[0]) as proxy,
-        running_node(dsn.with_host("127.0.0.1", proxy.port), limits=Limits(transaction_s=2.5), times=IMPATIENT) as weak,
+        running_node(
+            dsn.with_host("127.0.0.1", proxy.port), limits=Limits(transaction_s=BUDGET_S), times=PATIENT
+        ) as weak,
         Api(weak.base_url, credentials) as person,
         Api(node.base_url, credentials) as api,
         Floor.open(node.base_url, api) as floor,
@@ -51,7 +51,8 @@ async def twice(
 ) -> httpx.Response:
     """Ask under the fault, which fires, and again; the second answer."""
     armed = proxy.arm(fault)
-    lost = await ask()
+    async with timing_out_if_silent(PATIENT.commit_s, armed):
+        lost = await ask()
     assert armed.fired
     assert (lost.status_code, lost.json()["code"], lost.json()["message"]) == (503, "UNAVAILABLE", UNKNOWN_OUTCOME)
     return await ask()

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
-from orbit.mysql.times import LaneTimes
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied
+from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.naive import LookingStore
@@ -41,10 +43,10 @@ if TYPE_CHECKING:
 
 FIRST = Applied(applied=True, duplicate=False)
 DUPLICATE = Applied(applied=True, duplicate=True)
-# No two limits have the same length, because a test names the one that it ends by its length.
-TIMES = LaneTimes(connect_s=3.0, statement_s=4.5, commit_s=4.0, row_lock_s=1)
-HANG_S = 40.0
-"""No single call of these tests may take this long; deadlines of the lane end it far earlier."""
+SHORT_LOCKS = replace(PATIENT, row_lock_s=1)
+"""For a store that meets a lock which is not released."""
+HANG_S = 60.0
+"""No single call of these tests may take this long."""
 
 
 class Proxied:
@@ -55,14 +57,14 @@ class Proxied:
         # Settings, insert and upsert. OceanBase is first asked for its version.
         self._before_commit = 4 if "OceanBase" in version else 3
         self.dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
-        self.store = receiver.store(dsn=self.dsn, times=TIMES)
+        self.store = receiver.store(dsn=self.dsn, times=PATIENT)
 
     async def unconfirmed(self, armed: Armed) -> CommitUnconfirmed:
         """Apply event 1 and get CommitUnconfirmed while the fault fires; the connection says nothing afterwards."""
         before = self.store.unconfirmed
-        async with asyncio.timeout(HANG_S), timing_out_if_silent(TIMES.commit_s, armed):
+        async with asyncio.timeout(HANG_S), timing_out_if_silent(PATIENT.commit_s, armed):
             with pytest.raises(CommitUnconfirmed) as raised:
-                await self.store.apply(an_event(1))
+                await self.store.apply(an_event(1), budget_s=BUDGET_S)
         assert armed.fired
         assert self.store.unconfirmed == before + 1
         self.assert_silent_since_commit(raised.value.connection_id)
@@ -161,7 +163,7 @@ async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_dup
         armed = behind.proxy.arm(HoldCommit(release))
         await behind.unconfirmed(armed)
         async with asyncio.timeout(HANG_S), asyncio.TaskGroup() as group:
-            reconciling = group.create_task(receiver.store().apply(an_event(1)))
+            reconciling = group.create_task(receiver.store(times=PATIENT).apply(an_event(1), budget_s=BUDGET_S))
             await receiver.until_waiting(1)
             assert not reconciling.done()
             release.set()
@@ -175,7 +177,7 @@ async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
         await behind.unconfirmed(armed)
-        second = receiver.store(times=TIMES)
+        second = receiver.store(times=SHORT_LOCKS)
         for _ in range(2):
             with pytest.raises(NotCommitted) as raised:
                 await second.apply(an_event(1))
@@ -191,9 +193,10 @@ async def test_looking_for_the_row_answers_wrongly_where_trying_again_answers_ri
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
-        lane = receiver.lane(behind.dsn, times=TIMES)
+        lane = receiver.lane(behind.dsn, times=PATIENT)
         looking = LookingStore(lane, consumer_name=NAME, queue_id=QUEUE, looking=receiver.lane())
-        async with timing_out(TIMES.commit_s, after=armed):
+        looking.apply = partial(looking.apply, budget_s=BUDGET_S)
+        async with timing_out(PATIENT.commit_s, after=armed):
             assert await looking.apply_and_look(an_event(1)) is None  # "it was rolled back"
         release.set()
         await armed.wait_finished(HANG_S)
@@ -221,7 +224,7 @@ async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_conn
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(fault(release))
-        task = asyncio.create_task(behind.store.apply(an_event(1)))
+        task = asyncio.create_task(behind.store.apply(an_event(1), budget_s=BUDGET_S))
         entry = await armed.wait(HANG_S)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -236,7 +239,7 @@ async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_conn
 
 
 async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(receiver: Bench) -> None:
-    store = receiver.store(times=LaneTimes())
+    store = receiver.store(times=PATIENT)
     await store.apply(an_event(1, version=1))
     async with receiver.locked_views():
         task = asyncio.create_task(store.apply(an_event(2, version=2)))
@@ -256,9 +259,9 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
 ) -> None:
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(DarkLink(after_statement))
-        async with timing_out(TIMES.statement_s if after_statement else TIMES.connect_s, after=armed):
+        async with timing_out(PATIENT.statement_s if after_statement else PATIENT.connect_s, after=armed):
             with pytest.raises(NotCommitted) as raised:
-                await behind.store.apply(an_event(1))
+                await behind.store.apply(an_event(1), budget_s=BUDGET_S)
         assert raised.value.kind is Kind.RECONNECT
         assert behind.store.unconfirmed == 0
         behind.proxy.heal()
@@ -277,7 +280,7 @@ async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server
         behind.proxy.heal()
         # The lost session still holds its row locks: at first every answer is "still in doubt".
         with pytest.raises(NotCommitted) as raised:
-            await behind.store.apply(an_event(1))
+            await receiver.store(dsn=behind.dsn, times=SHORT_LOCKS).apply(an_event(1))
         assert raised.value.errno == 1205
         await _forget_sessions(receiver)
         assert await behind.store.apply(an_event(1)) == FIRST
@@ -290,9 +293,9 @@ async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_thro
         await behind.unconfirmed(behind.proxy.arm(DropCommitOk()))
         for fault in (RefuseConnect(), SilentConnect(), CutInHandshake("login")):
             armed = behind.proxy.arm(fault)
-            async with asyncio.timeout(HANG_S), timing_out_if_silent(TIMES.connect_s, armed):
+            async with asyncio.timeout(HANG_S), timing_out_if_silent(PATIENT.connect_s, armed):
                 with pytest.raises(NotCommitted) as raised:
-                    await behind.store.apply(an_event(1))
+                    await behind.store.apply(an_event(1), budget_s=BUDGET_S)
             assert armed.fired
             assert raised.value.kind is Kind.RECONNECT
         assert await behind.store.apply(an_event(1)) == DUPLICATE
@@ -304,7 +307,7 @@ async def test_commits_of_other_lanes_pass_while_one_is_lost(receiver: Bench) ->
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
-        held = asyncio.create_task(behind.store.apply(an_event(1)))
+        held = asyncio.create_task(behind.store.apply(an_event(1), budget_s=BUDGET_S))
         await armed.wait(HANG_S)
         other = receiver.store(dsn=behind.dsn)
         assert await other.apply(an_event(2, task_id=an_id(2, kind="c"))) == FIRST

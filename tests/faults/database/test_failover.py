@@ -13,9 +13,11 @@ import pytest
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from tests.support.database.group import group
-from tests.support.database.lanes import PRIVILEGES, closing, settled, until
+from tests.support.database.lanes import PATIENT, PRIVILEGES, closing, settled
+from tests.support.database.servers import in_thread
 from tests.support.failover.scene import Scene, check
 from tests.support.failover.steps import cut_off, killed
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,23 +35,22 @@ WAITING = "SELECT id FROM performance_schema.processlist WHERE state = 'Executin
 
 @pytest.mark.timeout(400)
 async def test_nothing_is_lost_or_doubled_when_the_primary_is_cut_off_and_the_next_one_killed(tmp_path: Path) -> None:
-    with group() as members:
-        async with Scene(members, members.members[0], tmp_path) as scene:
-            await cut_off(scene)
-            moved = [line for line in scene.receiver.log if line["message"].startswith("the primary of the database")]
-            assert len(moved) == 1, "one line says what has happened"
+    async with in_thread(group()) as members, Scene(members, members.members[0], tmp_path) as scene:
+        await cut_off(scene)
+        moved = [line for line in scene.receiver.log if line["message"].startswith("the primary of the database")]
+        assert len(moved) == 1, "one line says what has happened"
 
-            server = scene.primary.server
-            database = server.create_database("late")
-            account = server.create_account(database, PRIVILEGES)
-            table = f"`{database.name}`.t"
-            scene.primary.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY)")
-            with members.behind(table, scene.primary) as catch_up:
-                scene.primary.sql(f"INSERT INTO {table} VALUES (1)")
-                async with killed(scene):
-                    new = await asyncio.to_thread(members.primary, but=scene.primary, writable=False)
-                    await _shows_what_the_old_confirmed(new, account, table, catch_up)
-            history = await scene.finish()
+        server = scene.primary.server
+        database = await asyncio.to_thread(server.create_database, "late")
+        account = await asyncio.to_thread(server.create_account, database, PRIVILEGES)
+        table = f"`{database.name}`.t"
+        await asyncio.to_thread(scene.primary.sql, f"CREATE TABLE {table} (id INT PRIMARY KEY)")
+        async with in_thread(members.behind(table, scene.primary)) as catch_up:
+            await asyncio.to_thread(scene.primary.sql, f"INSERT INTO {table} VALUES (1)")
+            async with killed(scene):
+                new = await asyncio.to_thread(members.primary, but=scene.primary, writable=False)
+                await _shows_what_the_old_confirmed(new, account, table, catch_up)
+        history = await scene.finish()
     check(history)
     assert len(history.sent) > 100, "otherwise, this proves little"
 
@@ -61,10 +62,12 @@ async def _shows_what_the_old_confirmed(new: Member, account: DSN, table: str, c
         ((count,),) = await transaction.fetch(ROWS)
         return int(count)
 
-    others = new.sql("SET SESSION group_replication_consistency = 'EVENTUAL'", f"SELECT COUNT(*) FROM {table}")
+    others = await asyncio.to_thread(
+        new.sql, "SET SESSION group_replication_consistency = 'EVENTUAL'", f"SELECT COUNT(*) FROM {table}"
+    )
     assert others == ((0,),)
-    async with closing(Lane(account.with_host(*new.address))) as lane:
+    async with closing(Lane(account.with_host(*new.address), PATIENT)) as lane:
         reading = asyncio.create_task(lane.read(rows, budget_s=30))
-        await until(lambda: bool(new.sql(f"{WAITING} AND user = '{account.user}'")))
-        catch_up()
+        await eventually(lambda: asyncio.to_thread(new.sql, f"{WAITING} AND user = '{account.user}'"))
+        await asyncio.to_thread(catch_up)
         assert await settled(reading) == 1

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES
@@ -17,8 +16,8 @@ from orbit.server.run.startup import UnfitServer, check_server_of
 from receiver.inbox.outcome import Applied
 from receiver.startup import DatabaseRefused, check_at_start
 from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, held_flush
-from tests.support.database.lanes import until
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.lanes import BUDGET_S, PATIENT
+from tests.support.database.servers import in_thread, new_receiver
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import bench
@@ -41,11 +40,10 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Node
 
+pytestmark = pytest.mark.long
+
 FIRST = Applied(applied=True, duplicate=False)
 DUPLICATE = Applied(applied=True, duplicate=True)
-# Nothing may time out while a flush is held: who waits is to be seen waiting.
-PATIENT = LaneTimes(statement_s=60, commit_s=60, row_lock_s=60, wait_timeout_s=90)
-PATIENT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -56,25 +54,25 @@ def flush(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HeldFlush]:
 
 @pytest.mark.parametrize("files", [BINARY_LOG, REDO_LOG])
 async def test_an_event_is_neither_applied_nor_known_before_it_is_on_disk(flush: HeldFlush, files: str) -> None:
-    accounts = receiver_accounts(flush.server, flush.server.create_database("receiver"))
+    accounts = await new_receiver(flush.server)
     async with bench(accounts) as receiver:
         one, other = receiver.store(times=PATIENT), receiver.store(times=PATIENT)
         with flush.holding(files):
-            first = asyncio.create_task(one.apply(an_event(1), budget_s=PATIENT_S))
+            first = asyncio.create_task(one.apply(an_event(1), budget_s=BUDGET_S))
             await flush.held()
-            again = asyncio.create_task(other.apply(an_event(1), budget_s=PATIENT_S))
-            await until(lambda: again.done() or flush.lock_waits() > 0)
+            again = asyncio.create_task(other.apply(an_event(1), budget_s=BUDGET_S))
+            await eventually(flush.lock_waits, lambda waiting: waiting or again.done())
             assert (first.done(), again.done(), await receiver.inbox()) == (False, False, [])
         # MySQL also flushes its redo log by itself, so either call may have been the first.
         assert (await first, await again) in [(FIRST, DUPLICATE), (DUPLICATE, FIRST)]
 
 
 async def test_a_submission_is_neither_answered_nor_repeated_before_it_is_on_disk(flush: HeldFlush) -> None:
-    database = flush.server.create_database("platform")
-    dsn = flush.server.create_account(database, PLATFORM_PRIVILEGES)
+    database = await asyncio.to_thread(flush.server.create_database, "platform")
+    dsn = await asyncio.to_thread(flush.server.create_account, database, PLATFORM_PRIVILEGES)
     await asyncio.to_thread(migrate, dsn)
     credentials = await fresh_credentials(dsn)
-    limits = replace(Limits(), transaction_s=PATIENT_S)
+    limits = replace(Limits(), transaction_s=BUDGET_S)
     # Two nodes: nothing in their memory brings them together.
     async with (
         running_node(dsn, limits=limits, times=PATIENT) as one,
@@ -87,7 +85,7 @@ async def test_a_submission_is_neither_answered_nor_repeated_before_it_is_on_dis
             first = asyncio.create_task(api.submit(key))
             await flush.held()
             again = asyncio.create_task(elsewhere.submit(key))
-            await until(lambda: again.done() or flush.lock_waits() > 0)
+            await eventually(flush.lock_waits, lambda waiting: waiting or again.done())
             assert (first.done(), again.done()) == (False, False)
         answers = await first, await again
     assert [answer.status_code for answer in answers] == [201, 200]
@@ -97,7 +95,7 @@ async def test_a_submission_is_neither_answered_nor_repeated_before_it_is_on_dis
 async def test_a_delivery_is_not_acknowledged_before_its_event_is_on_disk(
     tmp_path: Path, flush: HeldFlush, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
-    accounts = receiver_accounts(flush.server, flush.server.create_database("receiver"))
+    accounts = await new_receiver(flush.server)
     async with bench(accounts) as receiver:
         subscription_id = await subscribe(api)
         variables = receiver_variables(
@@ -110,10 +108,7 @@ async def test_a_delivery_is_not_acknowledged_before_its_event_is_on_disk(
                 await flush.held()
                 # COMMIT's answer does not come, and the receiver asks again: now it could meet its own row.
                 await process.logged(message("commit unconfirmed"))
-                await eventually(
-                    lambda: _states(platform_dsn, subscription_id),
-                    lambda rows: flush.lock_waits() > 0 or rows == ["ACKED"],
-                )
+                await eventually(flush.lock_waits)
                 assert (await _states(platform_dsn, subscription_id), await receiver.inbox()) == (["LEASED"], [])
             await until_deliveries(
                 platform_dsn, subscription_id, lambda rows: [row["state"] for row in rows] == ["ACKED"], within_s=60
@@ -128,16 +123,16 @@ async def _states(platform: DSN, subscription_id: str) -> list[str]:
 async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_sides_refuse_it(tmp_path: Path) -> None:
     """Why the binary log is required, and that the tests above could fail."""
     # Only the COMMIT may flush, and not the server by itself once a second.
-    with held_flush(tmp_path, "--skip-log-bin", "--innodb-flush-log-at-timeout=2700") as flush:
-        accounts = receiver_accounts(flush.server, flush.server.create_database("receiver"))
+    async with in_thread(held_flush(tmp_path, "--skip-log-bin", "--innodb-flush-log-at-timeout=2700")) as flush:
+        accounts = await new_receiver(flush.server)
         async with bench(accounts) as receiver:
             # Sometimes the server's own flush is held before the COMMIT, and then the transaction cannot continue.
             for version in range(1, 21):
                 event = an_event(version, version=version)
                 with flush.holding(REDO_LOG):
-                    first = asyncio.create_task(receiver.store(times=PATIENT).apply(event, budget_s=PATIENT_S))
+                    first = asyncio.create_task(receiver.store(times=PATIENT).apply(event, budget_s=BUDGET_S))
                     await flush.held()
-                    again = asyncio.create_task(receiver.store(times=PATIENT).apply(event, budget_s=PATIENT_S))
+                    again = asyncio.create_task(receiver.store(times=PATIENT).apply(event, budget_s=BUDGET_S))
                     await asyncio.wait({first, again}, timeout=2)
                     seen_early = again.done() and not first.done()
                 if (await first, await again) == (FIRST, DUPLICATE) and seen_early:
@@ -151,7 +146,7 @@ async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_s
 
 
 async def test_semi_synchronous_replication_must_wait_before_the_row_is_seen(own_mysql: MySQLServer) -> None:
-    accounts = receiver_accounts(own_mysql, own_mysql.create_database("receiver"))
+    accounts = await new_receiver(own_mysql)
     async with bench(accounts) as receiver:
         await receiver.sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
         await check_at_start(receiver.lane())

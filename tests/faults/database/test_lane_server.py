@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -15,35 +16,36 @@ from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.lane import Outcome
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES
 from orbit.sandbox import mysql_server
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
 from tests.support.database.lanes import (
+    BUDGET_S,
     COUNT,
     INSERT,
     PATIENCE_S,
+    PATIENT,
     Gate,
     LaneBench,
-    be_patient,
     closing,
     inserting,
     lane_bench,
     settled,
-    until,
+    stuck,
 )
-from tests.support.database.stalls import waiting_for_a_replica
-from tests.support.processes.waiting import eventually
+from tests.support.database.servers import in_thread
+from tests.support.database.stalls import standing_commits, waiting_for_a_replica
+from tests.support.processes.waiting import eventually, until
+from tests.support.timeouts import time_out
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
+    from collections.abc import AsyncIterator, Iterator
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
     from orbit.sandbox import MySQLServer
     from orbit.sandbox.mysql.server import Control
 
-BUDGET_S = 10.0
-HASTY = replace(DEFAULT_TIMES, connect_s=1.0, statement_s=1.0, commit_s=1.0)
+Settings = Callable[[str, Any], Awaitable[None]]
 
 
 @pytest.fixture(scope="module")
@@ -66,60 +68,56 @@ async def bench(server: MySQLServer) -> AsyncIterator[LaneBench]:
 
 
 @pytest.fixture
-def settings(server: MySQLServer) -> Iterator[Callable[[str, Any], None]]:
+async def settings(server: MySQLServer) -> AsyncIterator[Settings]:
     """SET GLOBAL, undone afterwards in the opposite order."""
     before: list[tuple[str, Any]] = []
+    async with admin.session(server.admin) as session:
 
-    def change(variable: str, value: Any) -> None:
-        with admin_cursor(server.admin) as cursor:
-            cursor.execute(f"SELECT @@GLOBAL.{variable}")
-            row = cursor.fetchone()
-            assert row is not None
-            before.append((variable, row[0]))
-            cursor.execute(f"SET GLOBAL {variable} = %s", (value,))
+        async def change(variable: str, value: Any) -> None:
+            ((old,),) = await session.sql(f"SELECT @@GLOBAL.{variable}")
+            before.append((variable, old))
+            await session.sql(f"SET GLOBAL {variable} = %s", value)
 
-    yield change
-    with admin_cursor(server.admin) as cursor:
+        yield change
         for variable, value in reversed(before):
-            cursor.execute(f"SET GLOBAL {variable} = %s", (value,))
+            await session.sql(f"SET GLOBAL {variable} = %s", value)
 
 
-def _stop_writes(settings: Callable[[str, Any], None]) -> None:
+async def _stop_writes(settings: Settings) -> None:
     # super_read_only alone would switch read_only on with it, and leave it on when it is undone.
-    settings("read_only", 1)
-    settings("super_read_only", 1)
+    await settings("read_only", 1)
+    await settings("super_read_only", 1)
 
 
 async def test_a_frozen_server_holds_no_call_beyond_its_deadline(bench: LaneBench, control: Control) -> None:
-    lane, fresh = bench.lane(HASTY), bench.lane(HASTY)
+    lane, fresh = bench.lane(), bench.lane()
     await lane.open()
     control.pause()
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with stuck(PATIENT.statement_s):
             with pytest.raises(NotCommitted, match="no answer in time") as working:
                 await lane.run(inserting("a"), budget_s=BUDGET_S)
+        async with stuck(PATIENT.connect_s):
             with pytest.raises(NotCommitted, match="no answer in time") as opening:
                 await fresh.run(inserting("b"), budget_s=BUDGET_S)
     finally:
         control.resume()
     assert (working.value.kind, working.value.stage) == (Kind.RECONNECT, Stage.WORKING)
     assert (opening.value.kind, opening.value.stage) == (Kind.RECONNECT, Stage.OPENING)
-    be_patient(lane)
-    be_patient(fresh)
     await lane.run(inserting("c"), budget_s=BUDGET_S)
     await fresh.run(inserting("d"), budget_s=BUDGET_S)
     assert {"c", "d"} <= set(await bench.ids())
 
 
 async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBench, control: Control) -> None:
-    lane = bench.lane(HASTY)
+    lane = bench.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
         control.pause()
 
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with stuck(PATIENT.commit_s):
             with pytest.raises(CommitUnconfirmed):
                 await lane.run(work, budget_s=BUDGET_S)
     finally:
@@ -129,7 +127,7 @@ async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBenc
 
 async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: Control) -> None:
     """A frozen server takes only what fits into its socket; the rest must not wait for it to wake."""
-    lane = bench.lane(HASTY)
+    lane = bench.lane()
     await lane.open()
     assert lane._connection is not None
     assert lane._connection._writer is not None
@@ -142,6 +140,7 @@ async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: 
         sending = asyncio.create_task(transaction.fetch(big, {"text": "x" * 32_000_000}))
         await until(lambda: transport.get_write_buffer_size() > 0)
         waiting.append(transport.get_write_buffer_size())
+        await time_out(PATIENT.statement_s)
         await sending
 
     try:
@@ -156,7 +155,7 @@ async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: 
 
 async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(bench: LaneBench, control: Control) -> None:
     """TLS says goodbye and waits for the other side's; asyncio alone would give it 30 seconds."""
-    lane = bench.lane(dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
+    lane = bench.lane(replace(PATIENT, cleanup_s=0.1), dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
     await lane.open()
     control.pause()
     try:
@@ -168,6 +167,9 @@ async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(bench: Lan
 
 async def test_a_lane_takes_its_leave_of_the_server(bench: LaneBench) -> None:
     aborted = "SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Aborted_clients'"
+    # Sessions that earlier tests have dropped are counted when the server ends them.
+    accounts = "SELECT * FROM performance_schema.processlist WHERE user <> %s AND command <> 'Daemon'"
+    await eventually(lambda: bench.sql(accounts, bench.admin.user), lambda rows: not rows)
     before = await bench.sql(aborted)
     lane = bench.lane()
     connection_id = await lane.run(_inserting_with_its_connection_id, budget_s=BUDGET_S)
@@ -187,7 +189,7 @@ async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(bench:
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
-        control.kill()
+        await asyncio.to_thread(control.kill)
         await transaction.execute(INSERT, {"id": "b"})
 
     with pytest.raises(NotCommitted) as working:
@@ -203,16 +205,16 @@ async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(bench:
 
 async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: LaneBench) -> None:
     """COMMIT waits for the commit lock and ends with 1205. It was rolled back, but no number may say so."""
-    lane = bench.lane(replace(DEFAULT_TIMES, metadata_lock_s=1))
-    with admin_cursor(bench.admin) as cursor:
+    lane = bench.lane(replace(PATIENT, metadata_lock_s=1))
+    async with admin.session(bench.admin) as locker:
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(INSERT, {"id": "a"})
-            cursor.execute("FLUSH TABLES WITH READ LOCK")
+            await locker.sql("FLUSH TABLES WITH READ LOCK")
 
         with pytest.raises(CommitUnconfirmed) as caught:
             await lane.run(work, budget_s=BUDGET_S)
-        cursor.execute("UNLOCK TABLES")
+        await locker.sql("UNLOCK TABLES")
     assert caught.value.errno == 1205
     assert lane.last_outcome is Outcome.UNCONFIRMED
     await bench.gone(caught.value.connection_id)
@@ -221,46 +223,45 @@ async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: Lane
 
 async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -> None:
     lane, ids = bench.lane(), list[int]()
-    with admin_cursor(bench.admin) as cursor:
+    async with admin.session(bench.admin) as locker:
 
         async def work(transaction: Transaction) -> None:
             ids.append(transaction.connection_id)
             await transaction.execute(INSERT, {"id": "a"})
-            cursor.execute("FLUSH TABLES WITH READ LOCK")
+            await locker.sql("FLUSH TABLES WITH READ LOCK")
 
         task = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
         waiting = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state LIKE 'Waiting for commit lock'"
-        await eventually(lambda: bench.sql(waiting, ids[0]), lambda rows: bool(ids) and bool(rows))
+        await until(lambda: bool(ids))
+        await eventually(lambda: bench.sql(waiting, ids[0]))
         await bench.kill(ids[0])
         with pytest.raises(CommitUnconfirmed) as caught:
             await settled(task)
-        cursor.execute("UNLOCK TABLES")
+        await locker.sql("UNLOCK TABLES")
     assert caught.value.errno in {1317, 2013}
     assert caught.value.connection_id == ids[0]
 
 
 async def test_a_server_that_stops_taking_writes_is_left_for_the_next_host(
-    bench: LaneBench, mysql: MySQLServer, settings: Callable[[str, Any], None]
+    bench: LaneBench, mysql: MySQLServer, settings: Settings
 ) -> None:
     """Two servers with one account each of the same name: what a client of a replicated database sees in a failover."""
     async with lane_bench(mysql) as other:
-        _same_account(bench.dsn, other)
+        await _same_account(bench.dsn, other)
         lane = bench.lane(dsn=replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0])))
         await lane.run(inserting("before"), budget_s=BUDGET_S)
-        _stop_writes(settings)
+        await _stop_writes(settings)
         with pytest.raises(NotCommitted) as caught:
             await lane.run(inserting("refused"), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind, caught.value.stage) == (1290, Kind.RECONNECT, Stage.WORKING)
         await lane.run(inserting("after"), budget_s=BUDGET_S)
         assert await bench.ids() == ["before"]
-        with admin_cursor(other.admin) as cursor:
-            cursor.execute(f"SELECT id FROM `{bench.dsn.database}`.t")
-            assert cursor.fetchall() == (("after",),)
-        _drop(bench.dsn, other)
+        assert await other.sql(f"SELECT id FROM `{bench.dsn.database}`.t") == [("after",)]
+        await _drop(bench.dsn, other)
 
 
 async def test_reads_follow_the_writes_to_the_next_host(
-    bench: LaneBench, mysql: MySQLServer, settings: Callable[[str, Any], None]
+    bench: LaneBench, mysql: MySQLServer, settings: Settings
 ) -> None:
     """A server that stops taking writes still answers reads, but what was written since then is elsewhere."""
 
@@ -269,15 +270,15 @@ async def test_reads_follow_the_writes_to_the_next_host(
         return int(count)
 
     async with lane_bench(mysql) as other:
-        _same_account(bench.dsn, other)
+        await _same_account(bench.dsn, other)
         dsn = replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0]))
-        async with closing(LanePool(dsn, 1, name="test")) as pool:
+        async with closing(LanePool(dsn, 1, PATIENT, name="test")) as pool:
             assert await pool.read(rows, budget_s=BUDGET_S) == 0
-            _stop_writes(settings)
+            await _stop_writes(settings)
             await pool.run_again(inserting("a"), budget_s=BUDGET_S)
             assert await pool.read(rows, budget_s=BUDGET_S) == 1
         assert await bench.ids() == []
-        _drop(bench.dsn, other)
+        await _drop(bench.dsn, other)
 
 
 async def test_a_server_that_confirms_no_commit_is_left_for_another_primary(
@@ -285,38 +286,39 @@ async def test_a_server_that_confirms_no_commit_is_left_for_another_primary(
 ) -> None:
     """As a primary that is cut off from its replicas: it accepts writes, and others have taken its place."""
     async with lane_bench(mysql) as other:
-        _same_account(bench.dsn, other)
+        await _same_account(bench.dsn, other)
         dsn = replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0]))
-        async with closing(LanePool(dsn, 1, HASTY, name="test")) as pool:
-            with waiting_for_a_replica(server):
-                with pytest.raises(CommitUnconfirmed):
-                    await pool.run(inserting("a"), budget_s=BUDGET_S)
-                await pool.run_again(inserting("b"), budget_s=BUDGET_S)
-                assert await bench.ids() == []
-        _drop(bench.dsn, other)
+        async with LanePool(dsn, 1, PATIENT, name="test") as pool, in_thread(waiting_for_a_replica(server)):
+            committing = asyncio.create_task(pool.run(inserting("a"), budget_s=BUDGET_S))
+            await eventually(lambda: asyncio.to_thread(standing_commits, server))
+            await time_out(PATIENT.commit_s)
+            with pytest.raises(CommitUnconfirmed):
+                await settled(committing)
+            await pool.run_again(inserting("b"), budget_s=BUDGET_S)
+            assert await bench.ids() == []
+        await _drop(bench.dsn, other)
 
 
-def _drop(dsn: DSN, other: LaneBench) -> None:
-    with admin_cursor(other.admin) as cursor:
-        cursor.execute(f"DROP DATABASE `{dsn.database}`")
-        cursor.execute(f"DROP USER `{dsn.user}`@'%'")
+async def _drop(dsn: DSN, other: LaneBench) -> None:
+    await other.sql(f"DROP DATABASE `{dsn.database}`")
+    await other.sql("DROP USER %s", dsn.user)
 
 
-def _same_account(dsn: DSN, other: LaneBench) -> None:
-    with admin_cursor(other.admin) as cursor:
-        cursor.execute(f"CREATE DATABASE `{dsn.database}`")
-        cursor.execute(f"CREATE TABLE `{dsn.database}`.t LIKE t")
-        cursor.execute("CREATE USER %s@'%%' IDENTIFIED BY %s", (dsn.user, dsn.password))
-        cursor.execute(f"GRANT SELECT, INSERT ON `{dsn.database}`.* TO %s@'%%'", (dsn.user,))
+async def _same_account(dsn: DSN, other: LaneBench) -> None:
+    async with admin.session(other.admin) as session:
+        await session.sql(f"CREATE DATABASE `{dsn.database}`")
+        await session.sql(f"CREATE TABLE `{dsn.database}`.t LIKE t")
+        await session.sql("CREATE USER %s IDENTIFIED BY %s", dsn.user, dsn.password)
+        await session.sql(f"GRANT SELECT, INSERT ON `{dsn.database}`.* TO %s", dsn.user)
 
 
 @pytest.mark.parametrize("variable", ["read_only", "super_read_only"])
 async def test_with_several_hosts_a_read_only_one_is_not_taken(
-    bench: LaneBench, settings: Callable[[str, Any], None], variable: str
+    bench: LaneBench, settings: Settings, variable: str
 ) -> None:
-    settings("read_only", 1)
+    await settings("read_only", 1)
     if variable == "super_read_only":
-        settings(variable, 1)
+        await settings(variable, 1)
     host = bench.dsn.hosts[0]
     lane = bench.lane(dsn=replace(bench.dsn, hosts=(host, host)))
     with pytest.raises(NotCommitted, match="the server is read-only") as caught:
@@ -325,13 +327,13 @@ async def test_with_several_hosts_a_read_only_one_is_not_taken(
 
 
 async def test_a_server_that_stops_taking_writes_before_commit_leaves_it_unconfirmed(
-    bench: LaneBench, settings: Callable[[str, Any], None]
+    bench: LaneBench, settings: Settings
 ) -> None:
     lane = bench.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
-        _stop_writes(settings)
+        await _stop_writes(settings)
 
     with pytest.raises(CommitUnconfirmed) as caught:
         await lane.run(work, budget_s=BUDGET_S)
@@ -339,11 +341,9 @@ async def test_a_server_that_stops_taking_writes_before_commit_leaves_it_unconfi
 
 
 @pytest.mark.parametrize("errno", [1203, 1040])
-async def test_too_many_connections_are_a_matter_of_waiting(
-    bench: LaneBench, settings: Callable[[str, Any], None], errno: int
-) -> None:
+async def test_too_many_connections_are_a_matter_of_waiting(bench: LaneBench, settings: Settings, errno: int) -> None:
     if errno == 1203:
-        settings("max_user_connections", 1)
+        await settings("max_user_connections", 1)
     holder, lane, gate = bench.lane(), bench.lane(), Gate()
 
     async def hold(_: Transaction) -> None:
@@ -352,7 +352,7 @@ async def test_too_many_connections_are_a_matter_of_waiting(
     held = asyncio.create_task(holder.read(hold, budget_s=BUDGET_S))
     await gate.reached()
     if errno == 1040:
-        settings("max_connections", 1)
+        await settings("max_connections", 1)
     with pytest.raises(NotCommitted) as caught:
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     gate.open()
@@ -361,9 +361,9 @@ async def test_too_many_connections_are_a_matter_of_waiting(
 
 
 async def test_a_statement_larger_than_the_server_takes_is_a_matter_of_the_servers_settings(
-    bench: LaneBench, settings: Callable[[str, Any], None]
+    bench: LaneBench, settings: Settings
 ) -> None:
-    settings("max_allowed_packet", 1024 * 1024)
+    await settings("max_allowed_packet", 1024 * 1024)
     lane = bench.lane()
 
     async def work(transaction: Transaction) -> None:
@@ -378,13 +378,11 @@ async def test_a_statement_larger_than_the_server_takes_is_a_matter_of_the_serve
     assert await bench.ids() == ["b"]
 
 
-async def test_each_setting_that_matters_is_read_from_the_server(
-    bench: LaneBench, settings: Callable[[str, Any], None]
-) -> None:
-    settings("innodb_flush_log_at_trx_commit", 2)
-    settings("sync_binlog", 0)
-    settings("max_allowed_packet", 1024 * 1024)
-    _stop_writes(settings)
+async def test_each_setting_that_matters_is_read_from_the_server(bench: LaneBench, settings: Settings) -> None:
+    await settings("innodb_flush_log_at_trx_commit", 2)
+    await settings("sync_binlog", 0)
+    await settings("max_allowed_packet", 1024 * 1024)
+    await _stop_writes(settings)
     lane = bench.lane()
     facts = await lane.read(read_facts, budget_s=BUDGET_S)
     assert [str(problem) for problem in judge(facts, Requirements())] == [
@@ -395,10 +393,8 @@ async def test_each_setting_that_matters_is_read_from_the_server(
     ]
 
 
-async def test_a_servers_own_sql_mode_changes_nothing_in_a_lane(
-    bench: LaneBench, settings: Callable[[str, Any], None]
-) -> None:
-    settings("sql_mode", "ANSI_QUOTES,PIPES_AS_CONCAT")
+async def test_a_servers_own_sql_mode_changes_nothing_in_a_lane(bench: LaneBench, settings: Settings) -> None:
+    await settings("sql_mode", "ANSI_QUOTES,PIPES_AS_CONCAT")
     lane = bench.lane()
     with pytest.raises(NotCommitted) as caught:
         await lane.run(inserting("x" * 65), budget_s=BUDGET_S)

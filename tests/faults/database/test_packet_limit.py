@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
-from orbit.protocol.limits import Limits
-from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sandbox import mysql_server
 from receiver.inbox.outcome import Applied
-from tests.support.database.admin import named_rows
-from tests.support.database.servers import receiver_accounts
-from tests.support.platform.nodes import running_node
+from tests.support.database import admin
+from tests.support.database.servers import new_receiver
+from tests.support.platform.deliveries import end_leases
 from tests.support.receiver.bench import Bench, bench
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -28,96 +27,100 @@ from tests.support.receiver.process import (
 from tests.support.wire.events import an_event
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
     from pathlib import Path
 
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
-    from tests.support.platform.nodes import Api
+    from tests.support.platform.nodes import Api, Node
 
 # The server takes what fits into its buffer of 16 KiB (net_buffer_length) whatever the limit says.
 LOWERED = 32 * 1024
 PADDING = 64 * 1024
 COUNT = 6
-# Attempts that were spent come back after their lease; of a lease's real length another test waits out the whole.
-LEASE_S = 8
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[MySQLServer]:
+    """One server for this file. Each test restores its limit."""
+    with mysql_server(own=True) as own:
+        yield own
 
 
 @pytest.fixture
-async def receiver(own_mysql: MySQLServer) -> AsyncIterator[Bench]:
-    async with bench(receiver_accounts(own_mysql, own_mysql.create_database("receiver"))) as made:
+async def receiver(server: MySQLServer) -> AsyncIterator[Bench]:
+    async with bench(await new_receiver(server)) as made:
         yield made
 
 
-def set_limit(server: MySQLServer, size: int) -> int:
+async def set_limit(server: MySQLServer, size: int) -> int:
     """Set max_allowed_packet of connections made from now on; what it was."""
-    with admin_cursor(server.admin) as cursor:
-        cursor.execute("SELECT @@GLOBAL.max_allowed_packet")
-        row = cursor.fetchone()
-        assert row is not None
-        cursor.execute("SET GLOBAL max_allowed_packet = %s", (size,))
-    return int(row[0])
+    ((before,),) = await admin.sql(server.admin, "SELECT @@GLOBAL.max_allowed_packet")
+    await admin.sql(server.admin, "SET GLOBAL max_allowed_packet = %s", size)
+    return int(before)
 
 
 async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_is_restored(
-    own_mysql: MySQLServer, receiver: Bench
+    server: MySQLServer, receiver: Bench
 ) -> None:
     store = receiver.store()
     event = an_event(1, result={"text": "x" * PADDING})
-    before = set_limit(own_mysql, LOWERED)
+    before = await set_limit(server, LOWERED)
     with pytest.raises(NotCommitted) as caught:
         await store.apply(event)
     assert (caught.value.errno, caught.value.kind) == (1153, Kind.CONFIGURATION)
     assert await receiver.inbox() == await receiver.views() == []
 
-    set_limit(own_mysql, before)
+    await set_limit(server, before)
     assert await store.apply(event) == Applied(applied=True, duplicate=False)
     assert (await receiver.view())["applied_events"] == 1
 
 
 async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_is_restored(
     tmp_path: Path,
-    own_mysql: MySQLServer,
+    server: MySQLServer,
     receiver: Bench,
     credentials: dict[str, Any],
+    node: Node,
     api: Api,
     platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/pause", json={})).status_code == 200
     tasks = [await cancelled_task(api) for _ in range(COUNT)]
-    await named_rows(
+    await admin.sql(
         platform_dsn,
         "UPDATE events JOIN deliveries USING (event_id) SET event = REPLACE(event, '{', CONCAT('{\"note\":\"',"
         " REPEAT('x', %s), '\",')) WHERE subscription_id = %s",
         PADDING, subscription_id,
     )  # fmt: skip
-    async with running_node(platform_dsn, limits=Limits(delivery_lease_s=LEASE_S)) as node:
-        variables = receiver_variables(
-            tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
-        )
-        async with ReceiverProcess("consume", variables=variables) as process:
-            # Start-up has passed; the lanes that store events are not connected yet.
-            await process.logged(message("consuming"))
-            before = set_limit(own_mysql, LOWERED)
-            assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/resume", json={})).status_code == 200
-            (refused, *_) = await process.logged(message("database refused"))
-            assert refused["reason"].startswith("max_allowed_packet is 32768, needed: at least 4194304")
-            (line, *_) = await process.logged(outcome("unavailable"))
-            assert (line["kind"], line["paused"], line["errno"]) == ("configuration", True, 1153)
-            # Nothing is taken a second time before the limit is what it must be.
-            rows = await deliveries(platform_dsn, subscription_id)
-            assert {row["attempts"] for row in rows} <= {0, 1}
-            assert "ACKED" not in {row["state"] for row in rows}
-            assert await receiver.inbox() == []
+    variables = receiver_variables(
+        tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
+    )
+    async with ReceiverProcess("consume", variables=variables) as process:
+        # Start-up has passed; the lanes that store events are not connected yet.
+        await process.logged(message("consuming"))
+        before = await set_limit(server, LOWERED)
+        assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/resume", json={})).status_code == 200
+        (refused, *_) = await process.logged(message("database refused"))
+        assert refused["reason"].startswith("max_allowed_packet is 32768, needed: at least 4194304")
+        (line, *_) = await process.logged(outcome("unavailable"))
+        assert (line["kind"], line["paused"], line["errno"]) == ("configuration", True, 1153)
+        # Nothing is taken a second time before the limit is what it must be.
+        rows = await deliveries(platform_dsn, subscription_id)
+        assert {row["attempts"] for row in rows} <= {0, 1}
+        assert "ACKED" not in {row["state"] for row in rows}
+        assert await receiver.inbox() == []
 
-            set_limit(own_mysql, before)
-            await process.logged(message("database available again"), within_s=60)
-            await until_deliveries(
-                platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}, within_s=60
-            )
-            process.send(signal.SIGTERM)
-            assert await process.ended() == (0, "")
+        # Attempts that were spent come back after their lease.
+        await end_leases(platform_dsn, subscription_id)
+        await set_limit(server, before)
+        await process.logged(message("database available again"), within_s=60)
+        await until_deliveries(
+            platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}, within_s=60
+        )
+        process.send(signal.SIGTERM)
+        assert await process.ended() == (0, "")
     assert [line for line in process.log if outcome("invalid")(line)] == []
     assert {row["attempts"] for row in await deliveries(platform_dsn, subscription_id)} <= {1, 2}
     assert {view["task_id"] for view in await receiver.views()} == set(tasks)

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import msgspec
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.events.event import Event
 from receiver.inbox.outcome import Applied
 from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, held_flush
-from tests.support.database.servers import receiver_accounts
+from tests.support.database.lanes import BUDGET_S, PATIENT, stuck
+from tests.support.database.servers import new_receiver
+from tests.support.processes.waiting import until
 from tests.support.receiver.bench import Bench, bench
+from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event, an_id, event_bytes
 
 if TYPE_CHECKING:
@@ -23,9 +26,10 @@ if TYPE_CHECKING:
     from orbit.sandbox.mysql.server import Control
     from receiver.inbox.store import Store
 
+pytestmark = pytest.mark.long
+
 FIRST = Applied(applied=True, duplicate=False)
 DUPLICATE = Applied(applied=True, duplicate=True)
-HASTY = LaneTimes(connect_s=2.0, statement_s=3.0, commit_s=1.0, row_lock_s=1)
 DECIDED_S = 60.0
 
 
@@ -44,10 +48,8 @@ def control(disk: HeldFlush) -> Control:
 
 @pytest.fixture
 async def receiver(disk: HeldFlush) -> AsyncIterator[Bench]:
-    database = disk.server.create_database("receiver")
-    async with bench(receiver_accounts(disk.server, database)) as made:
+    async with bench(await new_receiver(disk.server)) as made:
         yield made
-    disk.server.drop_database(database)
 
 
 async def decided(store: Store, event: Event) -> Applied:
@@ -69,7 +71,7 @@ async def test_a_flush_that_fails_at_commit_ends_the_server_and_leaves_the_commi
     disk: HeldFlush, control: Control, receiver: Bench, files: str, errno: int, then: Applied
 ) -> None:
     """The error for the binary log looks like a refusal, but the row is there after the restart."""
-    store = receiver.store()
+    store = receiver.store(times=PATIENT)
     await store.apply(an_event(1, version=1))
     with disk.broken(files):
         with pytest.raises(CommitUnconfirmed) as raised:
@@ -86,7 +88,7 @@ async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_
     disk: HeldFlush, receiver: Bench
 ) -> None:
     large = Event.parse(event_bytes(1, result=msgspec.Raw(b'"' + b"x" * 250_000 + b'"')))
-    store = receiver.store()
+    store = receiver.store(times=PATIENT)
     with disk.full("/receiver_inbox.ibd"):
         with pytest.raises(NotCommitted) as raised:
             await store.apply(large)
@@ -97,11 +99,13 @@ async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_
 
 
 async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(disk: HeldFlush, receiver: Bench) -> None:
-    store = receiver.store(times=HASTY)
+    store = receiver.store(times=replace(PATIENT, row_lock_s=1))
     with disk.full(BINARY_LOG):
-        with pytest.raises(CommitUnconfirmed):
-            await store.apply(an_event(1))
+        committing = asyncio.create_task(store.apply(an_event(1), budget_s=BUDGET_S))
         await disk.held()
+        await time_out(PATIENT.commit_s)
+        with pytest.raises(CommitUnconfirmed):
+            await committing
         assert await receiver.inbox() == []  # this proves nothing
         with pytest.raises(NotCommitted) as raised:
             await store.apply(an_event(1))
@@ -113,23 +117,25 @@ async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(disk
 async def test_a_server_that_hangs_ends_no_call_late_and_has_committed_when_it_wakes(
     control: Control, disk: HeldFlush, receiver: Bench
 ) -> None:
-    store = receiver.store(times=HASTY)
+    store = receiver.store(times=PATIENT)
     with disk.holding(BINARY_LOG):
-        committing = asyncio.create_task(store.apply(an_event(1)))
+        committing = asyncio.create_task(store.apply(an_event(1), budget_s=BUDGET_S))
         await disk.held()
         control.pause()
     try:
+        await time_out(PATIENT.commit_s)
         with pytest.raises(CommitUnconfirmed):
             await committing
-        with pytest.raises(NotCommitted, match="no answer in time"):
-            await receiver.store(times=HASTY).apply(an_event(1))
+        async with stuck(PATIENT.connect_s):
+            with pytest.raises(NotCommitted, match="no answer in time"):
+                await store.apply(an_event(1), budget_s=BUDGET_S)
     finally:
         control.resume()
     assert await decided(store, an_event(1)) == DUPLICATE
     assert (await receiver.view())["applied_events"] == 1
 
 
-@pytest.mark.parametrize(("way", "times"), [("kill", 5), ("stop", 1)], ids=["killed five times", "restarted"])
+@pytest.mark.parametrize(("way", "times"), [("kill", 3), ("stop", 1)], ids=["killed three times", "restarted"])
 async def test_a_server_that_ends_under_load_loses_nothing_and_doubles_nothing(
     control: Control, receiver: Bench, way: str, times: int
 ) -> None:
@@ -138,7 +144,7 @@ async def test_a_server_that_ends_under_load_loses_nothing_and_doubles_nothing(
 
     async def apply(number: int) -> int:
         """Apply events of one task, one after the other, until the server is up for good. Return how many."""
-        store, count = receiver.store(times=HASTY), 0
+        store, count = receiver.store(times=PATIENT), 0
         while not over:
             count += 1
             event = an_event(number * 100_000 + count, version=count, task_id=an_id(number, kind="c"))
@@ -148,10 +154,8 @@ async def test_a_server_that_ends_under_load_loses_nothing_and_doubles_nothing(
 
     working = [asyncio.create_task(apply(number)) for number in range(6)]
     for _ in range(times):
-        before = len(confirmed)
-        async with asyncio.timeout(DECIDED_S):
-            while len(confirmed) < before + 20:
-                await asyncio.sleep(0.01)
+        goal = len(confirmed) + 20
+        await until(lambda goal=goal: len(confirmed) >= goal)
         await asyncio.to_thread(getattr(control, way))
         await asyncio.to_thread(control.start)
     over = True

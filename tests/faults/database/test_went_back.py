@@ -10,15 +10,16 @@ import pytest
 
 from orbit.mysql.lane import Lane
 from orbit.sandbox import mysql_server
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
 from receiver.install import init
 from receiver.loss.check import LossCheck
 from receiver.upkeep.pruned import note_pruned
+from tests.support.database import admin
+from tests.support.database.admin import named_rows as sql
 from tests.support.database.dump import dump, events_in, restore
-from tests.support.database.servers import receiver_accounts
-from tests.support.platform.clients import states
+from tests.support.database.lanes import PATIENT
+from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver import business
 from tests.support.receiver.commands import ran
@@ -29,8 +30,8 @@ from tests.support.receiver.process import (
     message,
     receiver_variables,
     subscribe,
+    until_deliveries,
 )
-from tests.support.receiver.process import named_rows as sql
 
 HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
 BACK = message("missing events are back")
@@ -54,12 +55,11 @@ def results(api, platform_dsn, variables):
     async def cause(count):
         subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
         tasks = [await cancelled_task(api) for _ in range(count)]
-        # The node runs in this event loop, which polling with a blocking driver would starve.
-        async with asyncio.timeout(90), OrbitClient.from_environment(variables) as client:
-            while {state for state, _ in await states(client, subscription_id)} != {"ACKED"}:
-                await asyncio.sleep(0.1)
+        await until_deliveries(
+            platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}, within_s=90
+        )
         older = "UPDATE deliveries SET created_at = created_at - INTERVAL 1 HOUR WHERE subscription_id = %s"
-        sql(platform_dsn, older, subscription_id)
+        await sql(platform_dsn, older, subscription_id)
         return tasks
 
     return cause
@@ -69,8 +69,8 @@ def hasty(variables, *options):
     return ReceiverProcess("consume", *options, variables=variables, module="tests.support.receiver.hasty")
 
 
-def orders(dsn):
-    return {row["task_id"]: row["results"] for row in sql(dsn, "SELECT * FROM orders")}
+async def orders(dsn):
+    return {row["task_id"]: row["results"] for row in await sql(dsn, "SELECT * FROM orders")}
 
 
 async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(receiver, variables, results, platform_dsn):
@@ -78,9 +78,9 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
     await receiver.sql(business.TABLE)
     async with hasty(variables):
         early = await results(2)
-        last_night = dump(dsn)
+        last_night = await asyncio.to_thread(dump, dsn)
         late = await results(3)
-    restore(dsn, last_night)
+    await asyncio.to_thread(restore, dsn, last_night)
     async with hasty(variables, "--http", "127.0.0.1:0", "--page", "127.0.0.1:0") as process:
         await process.logged(message("events missing"))
         (monitoring,), (page,) = await process.logged(message("monitoring")), await process.logged(message("page"))
@@ -88,17 +88,17 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
             assert "receiver_missing_events 3" in (await http.get(f"http://{monitoring['address']}/metrics")).text
             assert "replay --missing" in (await http.get(page["url"])).text
         (verified,) = await ran("verify --platform --json", variables=variables)
-    assert orders(dsn) == dict.fromkeys(early, 1)
+    assert await orders(dsn) == dict.fromkeys(early, 1)
     assert [one["task_id"] for one in verified.objects if one["key"]] == late
     before, *after = await ran("status", "replay --missing", "status", "verify --platform", variables=variables)
     assert (before.code, [one.code for one in after]) == (1, [0, 0, 0])
     assert "replay --missing" in before.said[-1]
-    assert orders(dsn) == dict.fromkeys(early + late, 1)
+    assert await orders(dsn) == dict.fromkeys(early + late, 1)
 
     # Now Orbit is the side that has forgotten a result, and has another one than the view.
-    sql(platform_dsn, "DELETE d, e FROM deliveries d JOIN events e USING (event_id) WHERE task_id = %s", late[0])
+    await sql(platform_dsn, "DELETE d, e FROM deliveries d JOIN events e USING (event_id) WHERE task_id = %s", late[0])
     other = """UPDATE events SET event = REPLACE(event, '"state"', '"result":1,"state"') WHERE task_id = %s"""
-    sql(platform_dsn, other, late[1])
+    await sql(platform_dsn, other, late[1])
     (verified,) = await ran("verify --platform --json", variables=variables)
     found = {one["task_id"]: one["problem"] for one in verified.objects if one["key"]}
     assert found == {late[0]: "view_ahead", late[1]: "view_differs"}
@@ -108,12 +108,12 @@ async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(re
     dsn = receiver.dsns.admin
     async with hasty(variables) as process:
         await results(1)
-        earlier = dump(dsn)
+        earlier = await asyncio.to_thread(dump, dsn)
         await results(2)
-        with admin_cursor(dsn) as restoring:
-            restoring.execute("CREATE TABLE zones (n INT PRIMARY KEY)")
-            restoring.execute("LOCK TABLES zones WRITE")
-            restore(dsn, earlier)
+        async with admin.session(dsn) as restoring:
+            await restoring.sql("CREATE TABLE zones (n INT PRIMARY KEY)")
+            await restoring.sql("LOCK TABLES zones WRITE")
+            await asyncio.to_thread(restore, dsn, earlier)
             await process.logged(message("replay waits for a restore"), count=2)
             assert len(await receiver.inbox()) == 1
         await process.logged(BACK)
@@ -131,23 +131,23 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
         await results(5)
     ids = [row["event_id"] for row in await deliveries(platform_dsn, subscription_id)]
     await receiver.sql("DELETE FROM receiver_state")
-    whole = {"receiver_inbox": dump(dsn)["receiver_inbox"]}
+    whole = {"receiver_inbox": (await asyncio.to_thread(dump, dsn))["receiver_inbox"]}
     scope = {"consumer_name": "task-result-view", "queue_id": api.queue_id}
 
-    def change(event_id, what):
-        sql(platform_dsn, f"UPDATE deliveries SET {what} WHERE event_id = %s", event_id)
+    async def change(event_id, what):
+        await sql(platform_dsn, f"UPDATE deliveries SET {what} WHERE event_id = %s", event_id)
 
-    lane = Lane(receiver.dsns.run, name="test")
+    lane = Lane(receiver.dsns.run, PATIENT, name="test")
     async with OrbitClient.from_environment(variables) as client:
         check = LossCheck(client, lane, scope, subscription_id)
         try:
             # A delivery stays open while the checkpoint passes, and is acknowledged and lost later.
-            change(ids[1], "state = 'EXPIRED'")
+            await change(ids[1], "state = 'EXPIRED'")
             await receiver.sql("DELETE FROM receiver_inbox WHERE event_id = %s", ids[1])
             assert await check.missing(advance=True) == []
-            change(ids[1], "state = 'ACKED'")
+            await change(ids[1], "state = 'ACKED'")
             assert await check.missing(advance=True) == await check.missing() == [ids[1]]
-            restore(dsn, whole)
+            await asyncio.to_thread(restore, dsn, whole)
             assert await check.missing(advance=True) == []
 
             (row,) = await receiver.sql("SELECT value FROM receiver_state")
@@ -161,7 +161,7 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             assert await check.missing(advance=True) == []
 
             # Orbit went back, and has used a number again. Such a recent delivery stays ahead of the checkpoint.
-            change(ids[-1], "created_at = UTC_TIMESTAMP(6) + INTERVAL 1 MINUTE")
+            await change(ids[-1], "created_at = UTC_TIMESTAMP(6) + INTERVAL 1 MINUTE")
             page = (await api.http.post(path, json=kept)).json()
             assert sorted(page["event_ids"]) == sorted(ids[:2])
             while "next" in page:
@@ -171,43 +171,47 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             await lane.close()
 
 
+@pytest.fixture
+def replica():
+    with mysql_server(own=True) as server:
+        yield server
+
+
 @pytest.mark.long
-async def test_a_replica_that_lags_is_promoted_under_two_receivers(variables, results):
-    with mysql_server(own=True) as source, mysql_server(own=True) as replica:
-        log = sql(source.admin, "SHOW BINARY LOGS")[-1]
-        sql(replica.admin, "SET GLOBAL server_id = 2, GLOBAL super_read_only = ON")
-        sql(
-            replica.admin,
-            "CHANGE REPLICATION SOURCE TO SOURCE_HOST = %s, SOURCE_PORT = %s, SOURCE_USER = 'copy',"
-            " SOURCE_PASSWORD = 'copy', SOURCE_LOG_FILE = %s, SOURCE_LOG_POS = %s, GET_SOURCE_PUBLIC_KEY = 1",
-            *(*source.admin.hosts[0], log["Log_name"], log["File_size"]),
-        )
-        sql(source.admin, "CREATE USER copy IDENTIFIED BY 'copy'")
-        sql(source.admin, "GRANT REPLICATION SLAVE ON *.* TO copy")
-        sql(replica.admin, "START REPLICA")
-        accounts = receiver_accounts(source, source.create_database("receiver"))
-        await init(accounts.init)
-        sql(accounts.admin, business.TABLE)
-        promoted = replica.admin.with_database(accounts.admin.database)
-        both = replace(accounts.run, hosts=(*source.admin.hosts, *replica.admin.hosts))
-        variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": both.render(), "RECEIVER_AUTO_REPLAY": "1"}
-        async with (
-            ReceiverProcess("consume", variables=variables) as first,
-            ReceiverProcess("consume", variables=variables) as second,
-        ):
-            for process in (first, second):
-                await process.logged(message("consuming"))
-            tasks = await results(5)
-            log = sql(source.admin, "SHOW BINARY LOGS")[-1]
-            sql(replica.admin, "DO SOURCE_POS_WAIT(%s, %s, 20)", log["Log_name"], log["File_size"])
-            sql(replica.admin, "STOP REPLICA IO_THREAD")
-            tasks += await results(7)
-            source.control.kill()
-            assert len(events_in(dump(promoted))) == 5
-            for statement in ("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF"):
-                sql(replica.admin, statement)
-            tasks += await results(3)
-            await asyncio.to_thread(
-                wait_until, lambda: any(map(BACK, first.log + second.log)), "a replay", deadline_s=90
-            )
-        assert orders(promoted) == dict.fromkeys(tasks, 1)
+async def test_a_replica_that_lags_is_promoted_under_two_receivers(variables, results, own_mysql, replica):
+    source = own_mysql
+    log = (await sql(source.admin, "SHOW BINARY LOGS"))[-1]
+    await sql(replica.admin, "SET GLOBAL server_id = 2, GLOBAL super_read_only = ON")
+    await sql(
+        replica.admin,
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST = %s, SOURCE_PORT = %s, SOURCE_USER = 'copy',"
+        " SOURCE_PASSWORD = 'copy', SOURCE_LOG_FILE = %s, SOURCE_LOG_POS = %s, GET_SOURCE_PUBLIC_KEY = 1",
+        *(*source.admin.hosts[0], log["Log_name"], log["File_size"]),
+    )
+    await sql(source.admin, "CREATE USER copy IDENTIFIED BY 'copy'")
+    await sql(source.admin, "GRANT REPLICATION SLAVE ON *.* TO copy")
+    await sql(replica.admin, "START REPLICA")
+    accounts = await new_receiver(source)
+    await init(accounts.init)
+    await sql(accounts.admin, business.TABLE)
+    promoted = replica.admin.with_database(accounts.admin.database)
+    both = replace(accounts.run, hosts=(*source.admin.hosts, *replica.admin.hosts))
+    variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": both.render(), "RECEIVER_AUTO_REPLAY": "1"}
+    async with (
+        ReceiverProcess("consume", variables=variables) as first,
+        ReceiverProcess("consume", variables=variables) as second,
+    ):
+        for process in (first, second):
+            await process.logged(message("consuming"))
+        tasks = await results(5)
+        log = (await sql(source.admin, "SHOW BINARY LOGS"))[-1]
+        await sql(replica.admin, "DO SOURCE_POS_WAIT(%s, %s, 20)", log["Log_name"], log["File_size"])
+        await sql(replica.admin, "STOP REPLICA IO_THREAD")
+        tasks += await results(7)
+        await asyncio.to_thread(source.control.kill)
+        assert len(events_in(await asyncio.to_thread(dump, promoted))) == 5
+        for statement in ("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF"):
+            await sql(replica.admin, statement)
+        tasks += await results(3)
+        await asyncio.to_thread(wait_until, lambda: any(map(BACK, first.log + second.log)), "a replay", deadline_s=90)
+    assert await orders(promoted) == dict.fromkeys(tasks, 1)
