@@ -7,22 +7,21 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from bench.harness.meters import statements
 from orbit.protocol.limits import Limits
 from orbit.server.lookout import Lookout
 from orbit.server.records.news import TASKS
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import queue_key, subscription_key
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import Shop, open_node, proofs
 from tests.support.platform.nodes import Api, running_node
-from tests.support.platform.rows import sql
+from tests.support.platform.rows import sql, statement_counts
 from tests.support.platform.workshop import Workshop
+from tests.support.processes.waiting import eventually
 from tests.support.wire.events_client import EventsClient, event_of
 from tests.support.wire.worker_client import WorkerClient, registration, report
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
@@ -30,16 +29,10 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
 
 
-@pytest.fixture(scope="module")
-def lonely_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """A platform database without any node."""
-    with fresh_platform(mysql) as dsn:
-        yield dsn
-
-
 @pytest.fixture
-async def platform(lonely_dsn: DSN) -> AsyncIterator[Platform]:
-    platform = open_node(lonely_dsn)
+async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
+    """The same news is only told again after an hour, however long a test takes."""
+    platform = open_node(platform_dsn, limits=Limits(node_poll_s=3_600))
     yield platform
     await platform.pool.close()
 
@@ -54,14 +47,10 @@ async def test_nodes_notice_each_other_and_each_end(platform: Platform) -> None:
     assert await others(second, first, third, second) == [True] * 4
     await first.close()
     # The server releases the lock a moment after the connection has ended. Then the third node takes it.
-    async with asyncio.timeout(10):
-        while (await others(second)) == [True]:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: others(second), lambda seen: seen == [False])
     assert await others(third, second) == [True, True]
     await second.close()
-    async with asyncio.timeout(10):
-        while (await others(third)) == [True]:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: others(third), lambda seen: seen == [False])
     await third.close()
 
 
@@ -71,9 +60,7 @@ async def test_a_node_that_connects_again_is_not_missed(platform: Platform) -> N
     await first.look()
     assert [(await second.look()).others, (await first.look()).others] == [True, True]
     await first._lane._leave()
-    async with asyncio.timeout(10):
-        while await platform.pool.read(_free_locks(first), budget_s=10) == 0:
-            await asyncio.sleep(0.01)
+    await eventually(lambda: platform.pool.read(_free_locks(first), budget_s=10))
     assert (await second.look()).others
     await first.close()
     await second.close()
@@ -89,23 +76,23 @@ def _free_locks(lookout: Lookout) -> Callable[[Transaction], Awaitable[int]]:
 
 
 async def test_a_node_at_rest_needs_one_statement_for_each_pass(
-    platform: Platform, lonely_dsn: DSN, mysql: MySQLServer
+    platform: Platform, platform_dsn: DSN, mysql: MySQLServer
 ) -> None:
-    shop = await Shop.open(platform, lonely_dsn)
+    shop = await Shop.open(platform, platform_dsn)
     subscription = await shop.subscribe()
     sweeper = Sweeper(platform)
     with platform.wake.watch(subscription_key(subscription), queue_key(shop.caller.queue_id)) as watch:
         await sweeper.pass_once()
-        before = statements(mysql.admin, lonely_dsn.user)
+        before = await statement_counts(mysql, platform_dsn)
         for _ in range(3):
             assert await sweeper.pass_once() == 0
-        assert statements(mysql.admin, lonely_dsn.user) - before == {"select": 3}
+        assert await statement_counts(mysql, platform_dsn) - before == {"select": 3}
         assert not watch.notified
     await sweeper._lookout.close()
 
 
-async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platform, lonely_dsn: DSN) -> None:
-    shop = await Shop.open(platform, lonely_dsn)
+async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platform, platform_dsn: DSN) -> None:
+    shop = await Shop.open(platform, platform_dsn)
     subscription = await shop.subscribe()
     lookout = Lookout(platform)
     with (
@@ -121,7 +108,7 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
             return consumer.notified, worker.notified
 
         assert await told() == (False, False)
-        other = open_node(lonely_dsn)
+        other = open_node(platform_dsn)
         # Another node commits, so only the lookout can notify anybody here.
         await shop.through(other).submit()
         assert await told() == (True, True)
@@ -139,8 +126,8 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
     await lookout.close()
 
 
-async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platform, lonely_dsn: DSN) -> None:
-    shop = await Workshop.open(platform, lonely_dsn)
+async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platform, platform_dsn: DSN) -> None:
+    shop = await Workshop.open(platform, platform_dsn)
     await shop.submit(priority=0)
     lookout = Lookout(platform)
 

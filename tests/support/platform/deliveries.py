@@ -14,6 +14,7 @@ from msgspec import Raw
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
+from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.protocol.events.frames import Ack, Delivery, Proof, Release, Released
 from orbit.protocol.events.leases import SetAck
 from orbit.protocol.events.verdicts import Verdict
@@ -49,9 +50,9 @@ class Row(NamedTuple):
     in_window: int
 
 
-def open_node(dsn: DSN, *, lanes: int = 4, limits: Limits | None = None) -> Platform:
+def open_node(dsn: DSN, *, lanes: int = 4, limits: Limits | None = None, times: LaneTimes = DEFAULT_TIMES) -> Platform:
     """The parts of one node, without its listener and its sweeper. Close its pool at the end."""
-    return Platform(LanePool(dsn, lanes, name="test-node"), Wake(), limits or Limits())
+    return Platform(LanePool(dsn, lanes, times, name="test-node"), Wake(), limits or Limits())
 
 
 async def newcomer(platform: Platform, dsn: DSN, **permitted: Any) -> Caller:

@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import socket
+import ssl
 import sys
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import httpx
 import pytest
 
+from orbit.mysql.dsn import DSN
 from orbit.mysql.pool import LanePool
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.protocol.http.tasks import EventType
@@ -27,18 +31,20 @@ from tests.support.checkout import ROOT
 from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Hashable, Sequence
+    from collections.abc import AsyncIterator, Hashable, Iterator, Sequence
+    from contextlib import AbstractAsyncContextManager
     from typing import Self
 
     from starlette.applications import Starlette
 
-    from orbit.mysql.dsn import DSN
     from orbit.server.handoff import Waiter
     from toxiproxy import MySQLProxy
 
 START_S = 60.0
 """The deadline for a process to start. It is generous, because a busy machine is slow, and no test checks the speed."""
 STOP_S = 15.0
+PATIENT = LaneTimes(statement_s=130, commit_s=77, row_lock_s=120)
+"""For transactions that a test holds up with a lock or a proxy. They wait until the test lets them go on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +95,19 @@ async def running_node(
         await platform.pool.close()
 
 
+def patient_node(dsn: DSN, **limits: Any) -> AbstractAsyncContextManager[Node]:
+    """Run a node whose transactions can be held up for as long as a test needs."""
+    return running_node(dsn, limits=replace(Limits(transaction_s=150), **limits), times=PATIENT)
+
+
+@contextmanager
+def refusing_database(password: str) -> Iterator[DSN]:
+    """A DSN whose port refuses connections. The port is reserved, so that nobody else can listen there."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield DSN.parse(f"mysql://nobody:{password}@127.0.0.1:{reserved.getsockname()[1]}/none", source="test")
+
+
 @asynccontextmanager
 async def unswept_node(
     dsn: DSN, proxy: MySQLProxy, *, rest_s: float = 0.2, times: LaneTimes = DEFAULT_TIMES
@@ -132,6 +151,12 @@ async def credentials(platform_dsn: DSN) -> dict[str, Any]:
     return await fresh_credentials(platform_dsn)
 
 
+@cache
+def _trusted() -> ssl.SSLContext:
+    """Loading the certificates for each client would take longer than most tests."""
+    return httpx.create_ssl_context(trust_env=False)
+
+
 class Api:
     """The HTTP interface for one credential, with plain httpx. It returns every response unchanged."""
 
@@ -141,6 +166,7 @@ class Api:
             base_url=base_url,
             headers={"Authorization": f"Bearer {credentials['token']}"},
             trust_env=False,
+            verify=_trusted(),
             timeout=30,
             limits=httpx.Limits(max_connections=64),
         )

@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import Outcome
+from orbit.server.services.workers import expiry
+from tests.support.platform.rows import rows
+from tests.support.processes.waiting import eventually
 from tests.support.wire.worker_client import WorkerClient, registration, report
 
 if TYPE_CHECKING:
@@ -15,7 +18,7 @@ if TYPE_CHECKING:
     import httpx
 
     from orbit.protocol.worker.assignment import Assignment
-    from tests.support.platform.nodes import Api
+    from tests.support.platform.nodes import Api, Node
 
 AGAIN_AT_ONCE = {"max_attempts": 5, "initial_delay_ms": 1, "max_delay_ms": 1}
 AGAIN_LATER = {"max_attempts": 5, "initial_delay_ms": 3_000_000, "max_delay_ms": 3_000_000}
@@ -106,6 +109,18 @@ class Floor:
         """The task's audit records."""
         entries: list[dict[str, Any]] = (await self.api.http.get(f"/v1/tasks/{task_id}/audit")).json()["entries"]
         return entries
+
+
+async def sweep_leases(node: Node) -> None:
+    """End all attempts whose lease is over. One pass is not enough: it skips those that the node's sweeper is at."""
+
+    async def left() -> list[tuple[Any, ...]]:
+        await expiry.end_leases(node.platform)
+        return await rows(
+            node, "SELECT task_id FROM attempts WHERE state <> 'ENDED' AND lease_until <= UTC_TIMESTAMP(6)"
+        )
+
+    await eventually(left, lambda tasks: not tasks)
 
 
 async def resolve(api: Api, task_id: str, outcome: str, key: str | None = None, **given: Any) -> httpx.Response:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import text
 
+from bench.harness.meters import statements
 from orbit.mysql.statement import Statement, compile_statement
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
+    from collections import Counter
+
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
     from orbit.sandbox import MySQLServer
@@ -19,6 +24,7 @@ if TYPE_CHECKING:
 DEADLINE_S = 10.0
 
 
+@lru_cache
 def sql(statement: str) -> Statement:
     """Prepare a statement, with :name for its parameters."""
     return compile_statement(text(statement))
@@ -35,18 +41,13 @@ async def rows(node: Node, statement: str, **parameters: Any) -> list[tuple[Any,
 
 async def waiting_for_lock(mysql: MySQLServer, dsn: DSN, table: str) -> None:
     """Return as soon as a session waits for a row lock of `table` in this database."""
+    waits = (
+        "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l"
+        " ON l.engine_lock_id = w.requesting_engine_lock_id WHERE l.object_schema = %s AND l.object_name = %s"
+    )
+    await eventually(lambda: admin.sql(mysql.admin, waits, dsn.database, table))
 
-    def waits() -> bool:
-        with admin_cursor(mysql.admin) as cursor:
-            return bool(
-                cursor.execute(
-                    "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l"
-                    " ON l.engine_lock_id = w.requesting_engine_lock_id"
-                    " WHERE l.object_schema = %s AND l.object_name = %s",
-                    (dsn.database, table),
-                )
-            )
 
-    async with asyncio.timeout(DEADLINE_S):
-        while not await asyncio.to_thread(waits):
-            await asyncio.sleep(0.01)
+async def statement_counts(mysql: MySQLServer, dsn: DSN) -> Counter[str]:
+    """The number of statements of each kind that the server has counted for the account of this DSN."""
+    return await asyncio.to_thread(statements, mysql.admin, dsn.user)

@@ -18,6 +18,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Outcome
 from orbit.protocol.worker.frames import Capacity
+from orbit.server.records.tables import metadata
 from orbit.server.services.tasks import submit
 from orbit.server.services.workers import assignments, attempts, claim, expiry, instances, situation
 from tests.support.platform.deliveries import BUDGET_S, newcomer
@@ -130,14 +131,10 @@ class Workshop:
 
     async def table(self, table: str, **where: str) -> list[dict[str, Any]]:
         """Rows of a table, by column name."""
-        names = await self.sql(
-            "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = :name"
-            " ORDER BY ordinal_position",
-            name=table,
-        )
+        names = metadata.tables[table].c.keys()
         condition = " AND ".join(f"{name} = :{name}" for name in where) or "1 = 1"
-        found = await self.sql(f"SELECT * FROM {table} WHERE {condition}", **where)
-        return [dict(zip((name for (name,) in names), row, strict=True)) for row in found]
+        found = await self.sql(f"SELECT {', '.join(names)} FROM {table} WHERE {condition}", **where)
+        return [dict(zip(names, row, strict=True)) for row in found]
 
     async def lapse(self, task_id: str) -> None:
         """Change the leases of the task's attempts so that they ended a second ago."""

@@ -7,7 +7,6 @@ import pytest
 from orbit.mysql.statement import Statement
 from orbit.server.records import browse, depths, replay, retention, task_reads
 from orbit.server.records.tables import tasks
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import Shop, open_node
 
 AT = datetime.fromisoformat("2020-01-01")
@@ -15,11 +14,10 @@ MIDDLE = "8" + "0" * 31
 
 
 @pytest.fixture(scope="module")
-async def node(mysql):
-    with fresh_platform(mysql) as dsn:
-        platform = open_node(dsn)
-        yield platform, dsn
-        await platform.pool.close()
+async def node(platform_dsn):
+    platform = open_node(platform_dsn)
+    yield platform, platform_dsn
+    await platform.pool.close()
 
 
 async def add_tasks(shop, count, **columns):
@@ -27,8 +25,8 @@ async def add_tasks(shop, count, **columns):
     (first,) = await shop.submit()
     columns["task_id"] = "LEFT(SHA2(CONCAT(task_id, n), 256), 32)"
     names = [one.name for one in tasks.c if one.computed is None]
-    for start in range(0, count, 2000):
-        numbers = list(range(start, min(count, start + 2000)))
+    for start in range(0, count, 500):
+        numbers = list(range(start, min(count, start + 500)))
         await shop.change(
             f"INSERT INTO tasks ({', '.join(names)}) SELECT {', '.join(columns.get(one, one) for one in names)}"
             f" FROM tasks, JSON_TABLE('{numbers}', '$[*]' COLUMNS (n INT PATH '$')) AS copies WHERE task_id = '{first}'"

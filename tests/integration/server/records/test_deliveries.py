@@ -12,22 +12,14 @@ from orbit.server.records import deliveries as sql
 from orbit.server.records import news
 from orbit.server.run.sweep import Sweeper
 from tests.support.database.lanes import closing, undone
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import BUDGET_S, Shop, open_node, proofs
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Mapping
+    from collections.abc import AsyncIterator, Mapping
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
-
-
-@pytest.fixture(scope="module")
-def filled_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    with fresh_platform(mysql) as dsn:
-        yield dsn
 
 
 # State, attempts, how many.
@@ -41,11 +33,11 @@ KINDS = [
 
 
 @pytest.fixture(scope="module")
-async def filled(filled_dsn: DSN) -> AsyncIterator[tuple[Shop, str]]:
+async def filled(platform_dsn: DSN) -> AsyncIterator[tuple[Shop, str]]:
     """Two subscriptions with a long history and some open deliveries of each kind."""
-    platform = open_node(filled_dsn)
+    platform = open_node(platform_dsn)
     async with closing(platform.pool):
-        shop = await Shop.open(platform, filled_dsn)
+        shop = await Shop.open(platform, platform_dsn)
         subscription, other = await shop.subscribe(), await shop.subscribe()
         for one in (subscription, other):
             for state, attempts, count in KINDS:
@@ -175,10 +167,10 @@ async def test_a_page_reads_each_group_from_the_index_and_never_the_whole_histor
     assert "Table scan on deliveries" not in tree
 
 
-async def test_a_claim_skips_what_others_have_locked_and_still_counts_it(filled_dsn: DSN) -> None:
-    platform = open_node(filled_dsn)
+async def test_a_claim_skips_what_others_have_locked_and_still_counts_it(platform_dsn: DSN) -> None:
+    platform = open_node(platform_dsn)
     try:
-        shop = await Shop.open(platform, filled_dsn)
+        shop = await Shop.open(platform, platform_dsn)
         subscription = await shop.subscribe(window=2)
         await shop.submit(3)
         first, second = proofs(await shop.claim(subscription))

@@ -15,18 +15,17 @@ from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import OVER, EventType, TaskState
 from orbit.protocol.json.values import new_id, parse_time
-from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.decide.task import Change
 from orbit.server.records import ledger, operations, queues, subscriptions, task_reads
 from orbit.server.records.credentials import BY_TOKEN
 from orbit.server.records.ledger import Ledger, TaskRow
-from orbit.server.records.migrate import migrate
 from orbit.server.wake import Wake, subscription_key, task_key
 from tests.support.database.lanes import closing, undone
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.rows import rows, sql
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
@@ -228,11 +227,15 @@ FILL = [
 
 
 @pytest.fixture(scope="module")
-async def filled(mysql: MySQLServer) -> AsyncIterator[LanePool]:
+def plans_dsn(mysql: MySQLServer) -> Iterator[DSN]:
+    """The plans depend on the rows, so the other tests must not write here."""
+    with fresh_platform(mysql) as dsn:
+        yield dsn
+
+
+@pytest.fixture(scope="module")
+async def filled(plans_dsn: DSN) -> AsyncIterator[LanePool]:
     """A platform database with a thousand rows of everything that is looked up."""
-    database = mysql.create_database("plans")
-    dsn = mysql.create_account(database, PLATFORM_PRIVILEGES)
-    migrate(dsn)
     numbers = "WITH RECURSIVE numbers (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM numbers WHERE i < 999) "
 
     async def fill(tx: Transaction) -> None:
@@ -243,11 +246,10 @@ async def filled(mysql: MySQLServer) -> AsyncIterator[LanePool]:
     async def analyze(tx: Transaction) -> None:
         await tx.fetch(sql("ANALYZE TABLE namespaces, queues, credentials, subscriptions, operations"))
 
-    async with closing(LanePool(dsn, 1, name="plans")) as pool:
+    async with closing(LanePool(plans_dsn, 1, name="plans")) as pool:
         await pool.run(fill, budget_s=BUDGET_S)
         await undone(pool, analyze)
         yield pool
-    mysql.drop_database(database)
 
 
 ID = "a" * 32

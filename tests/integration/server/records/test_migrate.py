@@ -7,6 +7,7 @@ import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +32,9 @@ from orbit.server.records.migrate import (
     migrate,
 )
 from orbit.server.records.tables import metadata
+from tests.support.database import admin
+from tests.support.database.lanes import closing
+from tests.support.platform.databases import fresh_platform
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -66,6 +70,13 @@ def empty_dsn(mysql: MySQLServer) -> Iterator[DSN]:
         yield dsn
 
 
+@pytest.fixture
+def migrated_dsn(mysql: MySQLServer) -> Iterator[DSN]:
+    """A platform database whose schema the test may change."""
+    with fresh_platform(mysql) as dsn:
+        yield dsn
+
+
 def ask(mysql: MySQLServer, dsn: DSN, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
     """Run a statement in the database as its administrator."""
     with admin_cursor(mysql.admin.with_database(dsn.database)) as cursor:
@@ -78,6 +89,7 @@ def shape(mysql: MySQLServer, dsn: DSN) -> dict[str, list[tuple[Any, ...]]]:
     return {what: ask(mysql, dsn, statement, dsn.database) for what, statement in SHAPE.items()}
 
 
+@cache
 def revisions() -> list[str]:
     """All revisions, first to last."""
     scripts = ScriptDirectory.from_config(alembic_config())
@@ -97,13 +109,7 @@ def test_the_migrations_add_up_to_the_tables_that_queries_are_made_from(mysql: M
     assert len(wanted["tables"]) == len(metadata.tables)
     for what, rows in wanted.items():
         assert found[what] == rows, what
-
-
-def test_there_are_no_foreign_keys(mysql: MySQLServer, empty_dsn: DSN) -> None:
-    migrate(empty_dsn)
-
-    kinds = {kind for _, _, kind in shape(mysql, empty_dsn)["constraints"]}
-    assert kinds == {"PRIMARY KEY", "UNIQUE"}
+    assert {kind for _, _, kind in found["constraints"]} == {"PRIMARY KEY", "UNIQUE"}, "there are no foreign keys"
 
 
 def test_every_revision_is_one_statement() -> None:
@@ -115,21 +121,23 @@ def test_every_revision_is_one_statement() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("stopped_before_noting", revisions())
 def test_a_run_that_stopped_between_statement_and_note_is_repeated(
-    mysql: MySQLServer, empty_dsn: DSN, stopped_before_noting: str
+    mysql: MySQLServer, empty_dsn: DSN, migrated_dsn: DSN
 ) -> None:
-    migrate(empty_dsn, revision=stopped_before_noting)
-    earlier = revisions()[: revisions().index(stopped_before_noting)]
-    if earlier:
-        ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = %s", earlier[-1])
-    else:
-        ask(mysql, empty_dsn, "DELETE FROM alembic_version")
+    noted = None
+    for revision in revisions():
+        migrate(empty_dsn, revision=revision)
+        if noted is None:
+            ask(mysql, empty_dsn, "DELETE FROM alembic_version")
+        else:
+            ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = %s", noted)
 
-    migrate(empty_dsn)
+        migrate(empty_dsn, revision=revision)
 
-    assert ask(mysql, empty_dsn, "SELECT version_num FROM alembic_version") == [(head_revision(),)]
-    assert len(shape(mysql, empty_dsn)["tables"]) == len(metadata.tables)
+        assert ask(mysql, empty_dsn, "SELECT version_num FROM alembic_version") == [(revision,)]
+        noted = revision
+    assert noted == head_revision()
+    assert shape(mysql, empty_dsn) == shape(mysql, migrated_dsn)
 
 
 def test_receipts_of_before_are_named_by_their_instances(mysql: MySQLServer, empty_dsn: DSN) -> None:
@@ -164,13 +172,12 @@ def test_receipts_of_before_are_named_by_their_instances(mysql: MySQLServer, emp
     assert [owner for message_id, owner, _ in found if message_id == message].count(instance) == 1
 
 
-def test_running_again_keeps_what_is_there(mysql: MySQLServer, empty_dsn: DSN) -> None:
-    migrate(empty_dsn)
-    ask(mysql, empty_dsn, "INSERT INTO namespaces VALUES (%s, 'mine', UTC_TIMESTAMP(6))", "a" * 32)
+def test_running_again_keeps_what_is_there(mysql: MySQLServer, migrated_dsn: DSN) -> None:
+    ask(mysql, migrated_dsn, "INSERT INTO namespaces VALUES (%s, 'mine', UTC_TIMESTAMP(6))", "a" * 32)
 
-    migrate(empty_dsn.render())
+    migrate(migrated_dsn.render())
 
-    assert ask(mysql, empty_dsn, "SELECT name FROM namespaces") == [("mine",)]
+    assert ask(mysql, migrated_dsn, "SELECT name FROM namespaces") == [("mine",)]
 
 
 def test_two_runs_at_once_both_end_well(mysql: MySQLServer, empty_dsn: DSN) -> None:
@@ -211,16 +218,15 @@ def test_databases_side_by_side_do_not_wait_for_each_other(mysql: MySQLServer, e
     assert len(shape(mysql, empty_dsn)["tables"]) == len(metadata.tables)
 
 
-def test_a_schema_of_another_version_is_left_alone(mysql: MySQLServer, empty_dsn: DSN) -> None:
-    migrate(empty_dsn)
-    ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = '9999'")
-    migrate(empty_dsn)
-    ask(mysql, empty_dsn, "ALTER TABLE alembic_version COMMENT 'Orbit, compatible with 9999'")
+def test_a_schema_of_another_version_is_left_alone(mysql: MySQLServer, migrated_dsn: DSN) -> None:
+    ask(mysql, migrated_dsn, "UPDATE alembic_version SET version_num = '9999'")
+    migrate(migrated_dsn)
+    ask(mysql, migrated_dsn, "ALTER TABLE alembic_version COMMENT 'Orbit, compatible with 9999'")
 
     with pytest.raises(MigrationError, match="another version"):
-        migrate(empty_dsn)
+        migrate(migrated_dsn)
 
-    assert ask(mysql, empty_dsn, "SELECT version_num FROM alembic_version") == [("9999",)]
+    assert ask(mysql, migrated_dsn, "SELECT version_num FROM alembic_version") == [("9999",)]
 
 
 def test_a_refusal_says_the_number_and_neither_password_nor_text(empty_dsn: DSN) -> None:
@@ -234,24 +240,27 @@ def test_a_refusal_says_the_number_and_neither_password_nor_text(empty_dsn: DSN)
     assert empty_dsn.user not in str(caught.value)
 
 
-@pytest.mark.parametrize("state", ["empty", "older", "newer", "undeclared", "incompatible", "known"])
-async def test_a_server_serves_a_compatible_schema_and_no_other(mysql: MySQLServer, empty_dsn: DSN, state: str) -> None:
-    if state != "empty":
-        await asyncio.to_thread(migrate, empty_dsn)
-    if comment := {"undeclared": "other", "incompatible": "Orbit, compatible with 9999"}.get(state):
-        ask(mysql, empty_dsn, "ALTER TABLE alembic_version COMMENT %s", comment)
-    if state not in {"empty", "known"}:
-        version = revisions()[-2] if state == "older" else "9999"
-        ask(mysql, empty_dsn, "UPDATE alembic_version SET version_num = %s", version)
-    pool = LanePool(empty_dsn, 1, name="check")
-    try:
-        if state in {"known", "newer"}:
+async def test_a_server_serves_a_compatible_schema_and_no_other(
+    mysql: MySQLServer, empty_dsn: DSN, migrated_dsn: DSN
+) -> None:
+    async def check(dsn: DSN) -> None:
+        async with closing(LanePool(dsn, 1, name="check")) as pool:
             await check_schema(pool)
-        else:
-            with pytest.raises(UnknownSchema, match=f"needs {head_revision()}"):
-                await check_schema(pool)
-    finally:
-        await pool.close()
+
+    async def refused(dsn: DSN) -> None:
+        with pytest.raises(UnknownSchema, match=f"needs {head_revision()}"):
+            await check(dsn)
+
+    root = mysql.admin.with_database(migrated_dsn.database)
+    await refused(empty_dsn)
+    await check(migrated_dsn)
+    await admin.sql(root, "UPDATE alembic_version SET version_num = %s", revisions()[-2])
+    await refused(migrated_dsn)
+    await admin.sql(root, "UPDATE alembic_version SET version_num = '9999'")
+    await check(migrated_dsn)
+    for comment in ("other", "Orbit, compatible with 9999"):
+        await admin.sql(root, "ALTER TABLE alembic_version COMMENT %s", comment)
+        await refused(migrated_dsn)
 
 
 HARMLESS = re.compile(r"\s*(SELECT|SHOW|DESCRIBE|CREATE TABLE|CREATE INDEX|ALTER TABLE|UPDATE alembic_version)\s")
@@ -298,8 +307,7 @@ def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
     assert any(statement.startswith("ALTER") for statement in statements)
 
 
-def test_more_than_an_addition_is_noticed(mysql, empty_dsn):
-    migrate(empty_dsn)
+def test_more_than_an_addition_is_noticed(mysql, migrated_dsn):
     for statement, harms in {
         "CREATE TABLE later (a INT PRIMARY KEY)": False,
         "ALTER TABLE later ADD b INT FIRST, ADD c INT NOT NULL DEFAULT 0, ADD INDEX by_b (b)": False,
@@ -313,15 +321,15 @@ def test_more_than_an_addition_is_noticed(mysql, empty_dsn):
         "DELETE FROM tasks": True,
         "ALTER TABLE alembic_version COMMENT ''": True,
     }.items():
-        before = shape(mysql, empty_dsn)
-        ask(mysql, empty_dsn, statement)
-        assert bool(harm(mysql, empty_dsn, before, [statement])) == harms, statement
+        before = shape(mysql, migrated_dsn)
+        ask(mysql, migrated_dsn, statement)
+        assert bool(harm(mysql, migrated_dsn, before, [statement])) == harms, statement
 
 
 @pytest.mark.parametrize(("program", "force"), [("node", True), ("backup", False)])
 async def test_only_a_node_stops_a_harmful_migration(mysql, empty_dsn, program, force):
-    migrate(empty_dsn, revision="0016")
-    before, warned_at = shape(mysql, empty_dsn), []
+    await asyncio.to_thread(migrate, empty_dsn, revision="0016")
+    before, warned_at = await asyncio.to_thread(shape, mysql, empty_dsn), []
     pool = LanePool(empty_dsn, 1, name=program)
     try:
         with pytest.raises(UnknownSchema):
@@ -329,8 +337,10 @@ async def test_only_a_node_stops_a_harmful_migration(mysql, empty_dsn, program, 
         if force:
             for account in (empty_dsn, mysql.admin.with_database(empty_dsn.database)):
                 with pytest.raises(MigrationError, match="a node is connected"):
-                    migrate(account)
-        migrate(empty_dsn, force=force, warn=lambda _: warned_at.append(shape(mysql, empty_dsn)))
+                    await asyncio.to_thread(migrate, account)
+        await asyncio.to_thread(
+            migrate, empty_dsn, force=force, warn=lambda _: warned_at.append(shape(mysql, empty_dsn))
+        )
         await check_schema(pool)
     finally:
         await pool.close()

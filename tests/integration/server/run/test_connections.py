@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import socket
-from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from orbit.protocol.limits import Limits
+from orbit.server.run.connections import HttpConnection
 from orbit.server.web.errors import REQUEST_ID
 from tests.support.platform.nodes import Node, NodeProcess, running_node
+from tests.support.processes.resources import memory
+from tests.support.processes.waiting import until
+from tests.support.timeouts import time_out
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 WAIT_S = 20.0
+HEAD_S, BODY_S = 111.0, 222.0
 MIB = 1024 * 1024
 ENDLESS = {
     "a header line": (b"GET /livez HTTP/1.1\r\nX: ", b"x" * 16_384, 431),
@@ -110,9 +112,9 @@ async def raw(node: Node) -> AsyncIterator[Raw]:
 
 
 @pytest.fixture
-async def hasty(platform_dsn: DSN) -> AsyncIterator[Node]:
-    """A node that waits a second at most for heads and bodies."""
-    async with running_node(platform_dsn, limits=replace(Limits(), head_s=1.0, read_idle_s=1.0)) as made:
+async def timed(platform_dsn: DSN) -> AsyncIterator[Node]:
+    """A node whose time limits for heads and bodies only the test ends."""
+    async with running_node(platform_dsn, limits=Limits(head_s=HEAD_S, read_idle_s=BODY_S)) as made:
         yield made
 
 
@@ -126,6 +128,7 @@ async def test_what_never_ends_is_ended_before_a_mebibyte(raw: Raw, what: str) -
     assert (await raw.answer())[0] == status
 
 
+@pytest.mark.long
 async def test_fifty_that_never_end_cost_little(platform_dsn: DSN) -> None:
     async with NodeProcess(platform_dsn) as process:
 
@@ -138,15 +141,9 @@ async def test_fifty_that_never_end_cost_little(platform_dsn: DSN) -> None:
 
         for what in ENDLESS:
             await attack(what)
-        before = _peak(process.pid)
+        before = memory(process.pid)
         await asyncio.gather(*(attack(what) for what in list(ENDLESS)[:5] * 10))
-        assert _peak(process.pid) - before < 16 * MIB
-
-
-def _peak(pid: int) -> int:
-    """The most memory that a process has had so far, in bytes."""
-    (line,) = re.findall(r"^VmHWM:\s+(\d+) kB$", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
-    return int(line) * 1024
+        assert memory(process.pid) - before < 16 * MIB
 
 
 @pytest.mark.parametrize(
@@ -175,12 +172,23 @@ async def test_the_limits_can_be_chosen(platform_dsn: DSN) -> None:
 
 
 @pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\n\r\n"], ids=["the first request", "a later one"])
-async def test_a_head_that_stalls_is_told_so_and_ended(hasty: Node, before: bytes) -> None:
-    connection = await dial(hasty.base_url)
+async def test_a_head_that_stalls_is_told_so_and_ended(
+    timed: Node, before: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    received, receive = bytearray(), HttpConnection.data_received
+
+    def noting(self: HttpConnection, data: bytes) -> None:
+        received.extend(data)
+        receive(self, data)
+
+    monkeypatch.setattr(HttpConnection, "data_received", noting)
+    connection = await dial(timed.base_url)
     if before:
         await connection.send(before)
         assert (await connection.answer())[0] == 200
     await connection.send(b"GET /livez HTTP/1.1\r\nAccept")
+    await until(lambda: received.endswith(b"Accept"))
+    await time_out(HEAD_S)
     status, headers, body = await connection.answer()
     assert (status, body["code"]) == (408, "REQUEST_TIMEOUT")
     assert headers["connection"] == "close"
@@ -188,19 +196,21 @@ async def test_a_head_that_stalls_is_told_so_and_ended(hasty: Node, before: byte
     connection.leave()
 
 
-async def test_who_says_nothing_is_told_nothing(hasty: Node) -> None:
-    connection = await dial(hasty.base_url)
+async def test_who_says_nothing_is_told_nothing(timed: Node) -> None:
+    connection = await dial(timed.base_url)
+    await time_out(HEAD_S)
     assert await connection.closed()
     connection.leave()
 
 
-async def test_a_body_that_stalls_is_told_so_and_ended(hasty: Node, credentials: dict[str, Any]) -> None:
-    connection = await dial(hasty.base_url)
+async def test_a_body_that_stalls_is_told_so_and_ended(timed: Node, credentials: dict[str, Any]) -> None:
+    connection = await dial(timed.base_url)
     head = (
         f"POST /v1/tasks HTTP/1.1\r\nAuthorization: Bearer {credentials['token']}\r\nIdempotency-Key: one\r\n"
         "Content-Type: application/json\r\nContent-Length: 100\r\n\r\n{"
     )
     await connection.send(head.encode())
+    await time_out(BODY_S)
     status, _, body = await connection.answer()
     assert (status, body["code"]) == (408, "REQUEST_TIMEOUT")
     assert await connection.closed()

@@ -176,7 +176,14 @@ def upgrade(token: str) -> bytes:
 
 @pytest.fixture(scope="module")
 async def process(platform_dsn: DSN) -> AsyncIterator[NodeProcess]:
-    """A node with the usual limits, except that it is less patient."""
+    """A node with the usual limits."""
+    async with NodeProcess(platform_dsn) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+async def impatient(platform_dsn: DSN) -> AsyncIterator[NodeProcess]:
+    """A node that soon ends the connections of clients that do not read. The kernel keeps this time limit."""
     async with NodeProcess(platform_dsn, program=node(unread_s=1)) as running:
         yield running
 
@@ -193,6 +200,7 @@ async def session(process: NodeProcess, credentials: dict[str, Any]) -> AsyncIte
         yield opened, json.loads(welcome)["session_id"]
 
 
+@pytest.mark.long
 async def test_a_frame_of_the_largest_size_may_come_byte_by_byte(
     process: NodeProcess, session: tuple[Session, str]
 ) -> None:
@@ -285,21 +293,23 @@ FLOODS: Final = {
 
 
 @pytest.mark.parametrize("what", FLOODS)
-async def test_connections(process: NodeProcess, credentials: dict[str, Any], what: str) -> None:
+@pytest.mark.long
+async def test_connections(impatient: NodeProcess, credentials: dict[str, Any], what: str) -> None:
     chosen = FLOODS[what]
-    others = Others(process.base_url, credentials)
-    before = files(process.pid)
+    others = Others(impatient.base_url, credentials)
+    before = files(impatient.pid)
     async with (
-        bounded(process.pid, chosen.most),
+        bounded(impatient.pid, chosen.most),
         others.all_the_time(),
-        flood(address(process), chosen.connections, chosen.start(credentials["token"])),
+        flood(address(impatient), chosen.connections, chosen.start(credentials["token"])),
     ):
-        assert files(process.pid) <= Limits().connections + 100
+        assert files(impatient.pid) <= Limits().connections + 100
         if chosen.ends:
-            await until(lambda: files(process.pid) <= before + 5)
+            await until(lambda: files(impatient.pid) <= before + 5)
     assert others.served > 1
 
 
+@pytest.mark.long
 async def test_when_connections_are_used_up_idle_ones_make_room_and_busy_ones_do_not(
     platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
@@ -308,6 +318,7 @@ async def test_when_connections_are_used_up_idle_ones_make_room_and_busy_ones_do
         async with flood(address(few), 1_000):
             for _ in range(10):
                 await others.ask()
+        await until(lambda: any("too many connections" in line for line in few.log))
         line = next(line for line in few.log if "too many connections" in line)
         assert json.loads(line)["most"] == 128
 

@@ -17,6 +17,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sandbox.mysql.server import MySQLServer, admin_cursor
 from orbit.server.run.admin import main
 from tests.support.checkout import ROOT
+from tests.support.database.admin import sql
 from tests.support.platform.nodes import Api, Node
 
 if TYPE_CHECKING:
@@ -120,21 +121,12 @@ async def test_a_credential_is_rotated_without_a_gap_and_the_old_one_revoked(
     assert ends == [{"revoked_at"}, {"valid_until"}, {"revoked_at"}, set()]
     assert [one["credential_id"] for one in valid] == [everything[1]["credential_id"], everything[3]["credential_id"]]
     assert not any("token" in one for one in everything)
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("SELECT actor, action FROM audit WHERE queue_id = %s ORDER BY audit_no", (old["queue_id"],))
-        assert list(cursor.fetchall()) == [
-            ("orbit-admin", f"{kind}.{done}")
-            for kind, done in (
-                ("queue", "create"),
-                ("credential", "create"),
-                ("credential", "create"),
-                ("credential", "revoke"),
-                ("credential", "revoke"),
-                ("credential", "create"),
-                ("credential", "revoke"),
-                ("credential", "create"),
-            )
-        ]
+    noted = "SELECT actor, action FROM audit WHERE queue_id = %s ORDER BY audit_no"
+    done = ("create", "create", "revoke", "revoke", "create", "revoke", "create")
+    assert await sql(platform_dsn, noted, old["queue_id"]) == [
+        ("orbit-admin", "queue.create"),
+        *(("orbit-admin", f"credential.{one}") for one in done),
+    ]
 
 
 def test_without_space_for_the_new_token_the_old_one_stays(admin: Admin, platform_dsn: DSN, tmp_path: Path) -> None:

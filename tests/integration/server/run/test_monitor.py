@@ -19,8 +19,9 @@ from orbit.server.run.monitor import Monitor
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import Wake
 from tests.support.database.admin import named_rows
-from tests.support.platform.nodes import Api, NodeProcess
+from tests.support.platform.nodes import Api, NodeProcess, refusing_database
 from tests.support.processes.scraped import Scraped, documented
+from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
@@ -40,12 +41,16 @@ async def test_a_scrape_shows_requests_of_the_node_and_what_waits_in_the_queues(
             await subscribe(api)
             await cancelled_task(api)
             await api.submit()
+            await until(lambda: {"address", "url"} <= {name for line in node.log for name in json.loads(line)})
             (address,) = {json.loads(line).get("address") for line in node.log} - {None}
             (url,) = {json.loads(line).get("url") for line in node.log} - {None}
             async with httpx.AsyncClient() as client:
-                answer = await client.get(f"http://{address}/metrics")
+
+                async def scrape() -> Scraped:
+                    return Scraped((await client.get(f"http://{address}/metrics")).text)
+
+                metrics = await eventually(scrape, lambda one: one["orbit_sweeper_last_pass_timestamp_seconds"] > 0)
                 assert queue in (await client.get(url)).text
-        metrics = Scraped(answer.text)
         await node.stop()
     assert metrics["orbit_tasks", queue, "WAITING"] == 1
     assert metrics["orbit_tasks", queue, "NEEDS_REVIEW"] == 0
@@ -58,7 +63,6 @@ async def test_a_scrape_shows_requests_of_the_node_and_what_waits_in_the_queues(
     assert metrics["orbit_request_duration_seconds_count"] == 4
     assert metrics["orbit_sessions", event_frames.SUBPROTOCOL] == 0
     assert metrics["orbit_database_up"] == 1
-    assert metrics["orbit_sweeper_last_pass_timestamp_seconds"] > 0
     assert metrics.families("orbit_") == documented("orbit_")
 
 
@@ -85,12 +89,13 @@ async def test_expired_deliveries_of_all_subscriptions_of_a_queue_are_added(
 
 
 async def test_without_a_database_the_rest_is_still_there() -> None:
-    pool = LanePool(DSN.parse("mysql://nobody:x@127.0.0.1:1/none", source="test"), 1, name="test")
-    platform = Platform(pool=pool, wake=Wake(), limits=Limits())
-    monitor = Monitor(platform, Sweeper(platform))
-    metrics = Scraped((await monitor.metrics()).body.decode())
-    await monitor.close()
-    await pool.close()
+    with refusing_database("x") as dsn:
+        pool = LanePool(dsn, 1, name="test")
+        platform = Platform(pool=pool, wake=Wake(), limits=Limits())
+        monitor = Monitor(platform, Sweeper(platform))
+        metrics = Scraped((await monitor.metrics()).body.decode())
+        await monitor.close()
+        await pool.close()
     assert (metrics["orbit_database_up"], metrics["orbit_commits_total"]) == (0, 0)
     assert "orbit_overdue_seconds" not in metrics
 

@@ -9,18 +9,24 @@ import signal
 import stat
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
+from click.testing import CliRunner
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
+from orbit.server.run import admin, cli
 from tests.support.checkout import ROOT
-from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
+from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials, refusing_database
+from tests.support.platform.reviews import Floor, resolve
+from tests.support.processes.waiting import DEADLINE_S, eventually
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+    from click import Command
 
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
@@ -40,6 +46,13 @@ def run(program: str, *arguments: str, **environment: str) -> subprocess.Complet
         timeout=TIMEOUT_S,
         check=False,
     )
+
+
+def invoke(command: Command, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    """Like `run`, but in this process, which is much faster. Not for a node that gets as far as its log."""
+    unset = dict.fromkeys(("ORBIT_MYSQL_DSN", "ORBIT_MYSQL_DSN_FILE"))
+    result = CliRunner().invoke(command, arguments, env=unset | environment, catch_exceptions=False)
+    return subprocess.CompletedProcess(arguments, result.exit_code, result.stdout, result.stderr)
 
 
 @pytest.fixture
@@ -87,11 +100,11 @@ def test_an_empty_database_becomes_a_platform_in_two_commands(fresh_dsn: DSN, tm
 def test_a_second_bootstrap_adds_a_credential_and_overwrites_nothing(platform_dsn: DSN, tmp_path: Path) -> None:
     environment = {"ORBIT_MYSQL_DSN": platform_dsn.render()}
     first, second = tmp_path / "a.json", tmp_path / "b.json"
-    run("orbit-admin", "bootstrap", *NAMES, "--output", str(first), **environment)
+    invoke(admin.main, "bootstrap", *NAMES, "--output", str(first), **environment)
     before = first.read_text()
 
-    again = run("orbit-admin", "bootstrap", *NAMES, "--output", str(first), **environment)
-    other = run("orbit-admin", "bootstrap", *NAMES, "--output", str(second), **environment)
+    again = invoke(admin.main, "bootstrap", *NAMES, "--output", str(first), **environment)
+    other = invoke(admin.main, "bootstrap", *NAMES, "--output", str(second), **environment)
 
     assert again.returncode == 2
     assert "not overwritten" in again.stderr
@@ -116,7 +129,7 @@ def test_a_bootstrap_that_fails_leaves_no_file(
 ) -> None:
     output = tmp_path / "a.json"
 
-    failed = run("orbit-admin", "bootstrap", "--output", str(output), *arguments, ORBIT_MYSQL_DSN=platform_dsn.render())
+    failed = invoke(admin.main, "bootstrap", "--output", str(output), *arguments, ORBIT_MYSQL_DSN=platform_dsn.render())
 
     assert failed.returncode == code
     assert says in failed.stderr
@@ -127,7 +140,7 @@ def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: D
     output = tmp_path / "a.json"
     environment = {"ORBIT_MYSQL_DSN": fresh_dsn.render()}
 
-    made = run("orbit-admin", "bootstrap", *NAMES, "--output", str(output), **environment)
+    made = invoke(admin.main, "bootstrap", *NAMES, "--output", str(output), **environment)
     served = run("orbit", "serve", "--listen", "127.0.0.1:0", **environment)
 
     for failed in (made, served):
@@ -150,7 +163,7 @@ def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: D
 def test_a_node_that_is_not_told_all_it_needs_exits_with_2(
     arguments: tuple[str, ...], environment: dict[str, str], says: str
 ) -> None:
-    failed = run("orbit", "serve", *arguments, **environment)
+    failed = invoke(cli.serve, *arguments, **environment)
 
     assert failed.returncode == 2
     assert says in failed.stderr
@@ -158,10 +171,9 @@ def test_a_node_that_is_not_told_all_it_needs_exits_with_2(
 
 
 def test_a_database_that_is_not_there_is_said_without_its_password() -> None:
-    dsn = "mysql://user:my-secret@127.0.0.1:1/db"
-
-    served = run("orbit", "serve", "--listen", "127.0.0.1:0", ORBIT_MYSQL_DSN=dsn)
-    migrated = run("orbit-admin", "migrate", ORBIT_MYSQL_DSN=dsn)
+    with refusing_database("my-secret") as dsn:
+        served = run("orbit", "serve", "--listen", "127.0.0.1:0", ORBIT_MYSQL_DSN=dsn.render())
+        migrated = invoke(admin.main, "migrate", ORBIT_MYSQL_DSN=dsn.render())
 
     for failed in (served, migrated):
         assert failed.returncode == 1
@@ -176,32 +188,32 @@ async def test_a_node_that_is_told_to_stop_answers_what_it_has_and_exits_with_0(
     credentials = await fresh_credentials(platform_dsn)
     async with NodeProcess(platform_dsn) as process, Api(process.base_url, credentials) as api:
         task_id = (await api.submit()).json()["task"]["task_id"]
-        begun, go_on = asyncio.Event(), asyncio.Event()
-
-        async def slow_body() -> Any:
-            yield b"{"
-            begun.set()
-            await go_on.wait()
-            yield b"}"
-
-        slow = asyncio.create_task(
-            api.http.post(
-                f"/v1/tasks/{task_id}/cancel", content=slow_body(), headers={"Content-Type": "application/json"}
+        reader, writer = await asyncio.open_connection(api.http.base_url.host, api.http.base_url.port)
+        async with asyncio.timeout(DEADLINE_S):
+            writer.write(
+                f"POST /v1/tasks/{task_id}/cancel HTTP/1.1\r\nAuthorization: Bearer {credentials['token']}\r\n"
+                "Content-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n".encode()
             )
-        )
-        await asyncio.wait_for(begun.wait(), 10)
-        ending = asyncio.create_task(process.end(which))
-        await refuses_connections(process.base_url)
-        go_on.set()
+            assert b" 100 " in await reader.readuntil(b"\r\n\r\n"), "the node has begun the request"
+            ending = asyncio.create_task(process.end(which))
+            await eventually(lambda: refuses_connections(process.base_url))
+            writer.write(b"{}")
+            _, _, body = (await reader.read()).partition(b"\r\n\r\n")
+        writer.close()
+        await writer.wait_closed()
 
-        assert (await slow).json()["state"] == "CANCELLED"
+        assert json.loads(body)["state"] == "CANCELLED"
         assert await ending == 0
 
 
-async def test_the_log_of_a_node_holds_no_token_no_payload_and_no_password(platform_dsn: DSN) -> None:
+async def test_the_log_of_a_node_holds_no_token_no_content_and_no_password(platform_dsn: DSN) -> None:
     credentials = await fresh_credentials(platform_dsn)
     async with NodeProcess(platform_dsn) as process:
         async with Api(process.base_url, credentials) as api:
+            async with Floor.open(process.base_url, api) as floor:
+                task_id = (await floor.under_review()).task.task_id
+            for key in ("one", "one", "two"):
+                await resolve(api, task_id, "SUCCEEDED", key, evidence="my-secret-proof", result="my-secret-result")
             await api.submit(payload={"canary": "my-secret-payload"})
             await api.submit(handler="my-secret-payload !")
             await api.http.get("/v1/queues", headers={"Authorization": "Bearer my-secret-payload"})
@@ -209,8 +221,9 @@ async def test_the_log_of_a_node_holds_no_token_no_payload_and_no_password(platf
 
     log = "".join(process.log)
     records = [json.loads(line) for line in process.log]
-    assert [record.get("operation") for record in records].count("submitTask") == 2
-    for secret in (credentials["token"], "my-secret-payload", platform_dsn.password):
+    operations = [record.get("operation") for record in records]
+    assert (operations.count("submitTask"), operations.count("resolveTask")) == (3, 3)
+    for secret in (credentials["token"], "my-secret", platform_dsn.password):
         assert secret not in log
 
 
@@ -244,17 +257,16 @@ async def test_two_nodes_are_one_platform_and_one_may_die(platform_dsn: DSN) -> 
             assert (await one.submit("order-1")).json()["task"]["state"] == "CANCELLED"
 
 
-async def refuses_connections(base_url: str) -> None:
-    """Return once nobody listens at the URL any more."""
+async def refuses_connections(base_url: str) -> bool:
+    """Whether nobody listens at the URL any more."""
     host, port = base_url.removeprefix("http://").split(":")
-    async with asyncio.timeout(10):
-        while True:
-            try:
-                _, writer = await asyncio.open_connection(host, int(port))
-            except ConnectionError:
-                return
-            writer.close()
-            await writer.wait_closed()
+    try:
+        _, writer = await asyncio.open_connection(host, int(port))
+        writer.close()
+        await writer.wait_closed()
+    except ConnectionError:
+        return True
+    return False
 
 
 def test_a_server_that_may_lose_commits_is_refused_before_any_table(own_mysql: MySQLServer) -> None:
@@ -263,7 +275,7 @@ def test_a_server_that_may_lose_commits_is_refused_before_any_table(own_mysql: M
     with admin_cursor(own_mysql.admin) as cursor:
         cursor.execute("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
 
-    migrated = run("orbit-admin", "migrate", ORBIT_MYSQL_DSN=dsn.render())
+    migrated = invoke(admin.main, "migrate", ORBIT_MYSQL_DSN=dsn.render())
     served = run("orbit", "serve", "--listen", "127.0.0.1:0", ORBIT_MYSQL_DSN=dsn.render())
 
     for failed in (migrated, served):

@@ -10,14 +10,13 @@ import httpx
 import pytest
 
 from orbit.protocol.json.values import new_id
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient
 from orbit.server.records.migrate import head_revision
 from tests.support.chaos.work import persist
 from tests.support.checkout import ROOT
+from tests.support.database import admin
 from tests.support.failover.front import Front
 from tests.support.platform.clients import saved, task
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
 from tests.support.processes.waiting import until
 from tests.support.sdk.runners import counted, quick, running
@@ -28,12 +27,6 @@ revision, down_revision = "9999", "{}"
 def upgrade():
     op.execute("ALTER TABLE tasks ADD COLUMN later INT NOT NULL DEFAULT 7 AFTER task_id, ADD INDEX by_later (later)")
 """
-
-
-@pytest.fixture
-def dsn(mysql):
-    with fresh_platform(mysql) as made:
-        yield made
 
 
 @pytest.fixture
@@ -52,8 +45,8 @@ async def is_ready(http, url):
 
 
 @pytest.mark.long
-async def test_no_task_fails_and_one_node_is_always_ready(dsn, newer, tmp_path):
-    credentials = saved(tmp_path / "credentials.json", await fresh_credentials(dsn))
+async def test_no_task_fails_and_one_node_is_always_ready(platform_dsn, newer, tmp_path):
+    credentials = saved(tmp_path / "credentials.json", await fresh_credentials(platform_dsn))
     submitted, calls, probes, over = [], [], [], asyncio.Event()
     runner = quick(concurrency=8)
 
@@ -84,7 +77,7 @@ async def test_no_task_fails_and_one_node_is_always_ready(dsn, newer, tmp_path):
         assert all(probes[-1])
 
     async with AsyncExitStack() as stack:
-        nodes = [await stack.enter_async_context(NodeProcess(dsn)) for _ in range(2)]
+        nodes = [await stack.enter_async_context(NodeProcess(platform_dsn)) for _ in range(2)]
         urls = [node.base_url for node in nodes]
         http = await stack.enter_async_context(httpx.AsyncClient(trust_env=False, timeout=30))
         addresses = [("127.0.0.1", httpx.URL(url).port) for url in urls]
@@ -96,7 +89,10 @@ async def test_no_task_fails_and_one_node_is_always_ready(dsn, newer, tmp_path):
             group.create_task(probe())
             await both_serve()
             migration = await asyncio.create_subprocess_exec(
-                sys.executable, *newer("orbit_admin"), "migrate", env={**os.environ, "ORBIT_MYSQL_DSN": dsn.render()}
+                sys.executable,
+                *newer("orbit_admin"),
+                "migrate",
+                env={**os.environ, "ORBIT_MYSQL_DSN": platform_dsn.render()},
             )
             assert await asyncio.wait_for(migration.wait(), 60) == 0
             await both_serve()
@@ -106,7 +102,7 @@ async def test_no_task_fails_and_one_node_is_always_ready(dsn, newer, tmp_path):
             await both_serve()
             for node in nodes:
                 assert await node.stop() == 0
-                successor = NodeProcess(dsn, program=newer("orbit"))
+                successor = NodeProcess(platform_dsn, program=newer("orbit"))
                 successor.base_url = node.base_url
                 await stack.enter_async_context(successor)
                 await both_serve()
@@ -115,6 +111,5 @@ async def test_no_task_fails_and_one_node_is_always_ready(dsn, newer, tmp_path):
 
     assert {tuple(one) for one in probes} == {(True, True), (True, False), (False, True)}
     assert sorted(calls) == sorted(submitted)
-    with admin_cursor(dsn) as cursor:
-        cursor.execute("SELECT state, later, COUNT(*) FROM tasks GROUP BY 1, 2")
-        assert list(cursor.fetchall()) == [("SUCCEEDED", 7, len(submitted))]
+    stored = await admin.sql(platform_dsn, "SELECT state, later, COUNT(*) FROM tasks GROUP BY 1, 2")
+    assert stored == [("SUCCEEDED", 7, len(submitted))]

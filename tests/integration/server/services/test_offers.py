@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 
@@ -14,35 +14,26 @@ from orbit.server.records.deliveries import LOCK_SUBSCRIPTION
 from orbit.server.services.tasks.cancel import cancel
 from orbit.server.wake import subscription_key
 from tests.support.platform import handoff
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import Shop, event_text, open_node, words
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
     from orbit.server.platform import Platform
 
 CONSUMER = "c" * 32
 
 
-@pytest.fixture(scope="module")
-def quiet_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """A platform database without a running sweeper."""
-    with fresh_platform(mysql) as dsn:
-        yield dsn
-
-
 @pytest.fixture
-async def platform(quiet_dsn: DSN) -> AsyncIterator[Platform]:
-    platform = open_node(quiet_dsn)
+async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
+    platform = open_node(platform_dsn)
     yield platform
     await platform.pool.close()
 
 
 @pytest.fixture
-async def shop(platform: Platform, quiet_dsn: DSN) -> Shop:
-    return await Shop.open(platform, quiet_dsn)
+async def shop(platform: Platform, platform_dsn: DSN) -> Shop:
+    return await Shop.open(platform, platform_dsn)
 
 
 def waiting(shop: Shop, subscription: str, *, willing: bool = True) -> AbstractAsyncContextManager[handoff.Handed]:

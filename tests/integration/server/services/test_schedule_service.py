@@ -20,6 +20,7 @@ from orbit.server.services.schedules.fire import fire_due
 from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
 from tests.support.platform.rows import DEADLINE_S, rows
 from tests.support.processes.scraped import Scraped
+from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -68,6 +69,10 @@ async def fill_page(node: Node, api: Api) -> None:
     await rows(node, copy, id=api.queue_id)
 
 
+async def scraped(node: Node) -> Scraped:
+    return Scraped((await Monitor(node.platform, node.app.state.sweeper).metrics()).body.decode())
+
+
 async def keys(node: Node, api: Api) -> list[str]:
     found = await rows(node, "SELECT operation_key FROM tasks WHERE queue_id = :id ORDER BY 1", id=api.queue_id)
     return [key for (key,) in found]
@@ -76,9 +81,7 @@ async def keys(node: Node, api: Api) -> list[str]:
 async def test_a_node_makes_the_task_of_the_template_by_itself(api: Api) -> None:
     template = {"priority": 7, "labels": {"a": "ü'%"}, "payload": [2**70, "\\ %s"], "concurrency_key": "k"}
     await declare(api, every_ms=1_000, task=template)
-    async with asyncio.timeout(DEADLINE_S):
-        while "last_task_id" not in (schedule := await show(api)):
-            await asyncio.sleep(0.05)
+    schedule = await eventually(lambda: show(api), lambda one: "last_task_id" in one)
     task = (await api.cancel(schedule["last_task_id"])).json()
     assert task.items() >= (template | {"key": f"report@{schedule['last_run_at']}", "state": "CANCELLED"}).items()
     assert datetime.fromisoformat(task["created_at"]) >= datetime.fromisoformat(schedule["last_run_at"])
@@ -164,9 +167,11 @@ async def test_a_schedule_that_fails_rests_and_stops_no_other(node: Node, api: A
     await let_pass(node, api, 2)
     assert [key[0] for key in await keys(node, api)] == list("abde")
     assert reason in (await show(api, "c"))["last_error"]
-    metrics = Scraped((await Monitor(node.platform, node.app.state.sweeper).metrics()).body.decode())
+    # The node counts an occurrence when it has the answer to its COMMIT, and others can see the task before that.
+    metrics = await eventually(
+        lambda: scraped(node), lambda one: one["orbit_schedule_occurrences_total", "missed"] >= 4
+    )
     assert metrics["orbit_schedules_failing"] == 1
-    assert metrics["orbit_schedule_occurrences_total", "missed"] >= 4
 
     await rows(node, change.format("cron = NULL, skipped_missed = 0, due_at = next_at"), id=api.queue_id)
     await let_pass(node, api, 0)
@@ -241,7 +246,9 @@ async def test_an_outage_postpones_no_schedule(node: Node, api: Api, errno: int)
         patch.setattr("orbit.server.records.ledger.Ledger.open_with", refuse)
         await move_back(node, api, 1)
         with pytest.raises(DatabaseError, match=str(errno)):
-            await fire_due(node.platform)
+            # A call skips the schedules while the node itself is trying them.
+            await eventually(lambda: fire_due(node.platform), lambda _: False)
+
     await let_pass(node, api, 0)
     assert [key[0] for key in await keys(node, api)] == list("abc")
 
@@ -332,8 +339,7 @@ async def test_what_a_change_abandons_reaches_the_metric(
     node: Node, api: Api, change: str, timing: dict[str, Any], counted: int
 ) -> None:
     async def missed() -> float:
-        metrics = Scraped((await Monitor(node.platform, node.app.state.sweeper).metrics()).body.decode())
-        return metrics["orbit_schedule_occurrences_total", "missed"]
+        return (await scraped(node))["orbit_schedule_occurrences_total", "missed"]
 
     await declare(api, **timing)
     # As after a failure: far behind, but its next turn has not come.

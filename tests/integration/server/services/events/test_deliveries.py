@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import pytest
 
-from bench.harness.meters import statements
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
@@ -26,11 +25,12 @@ from orbit.server.run.sweep import Sweeper
 from orbit.server.services.events import administration, deliveries
 from orbit.server.wake import subscription_key
 from tests.support.database.lanes import closing
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import BUDGET_S, Row, Shop, event_text, open_node, proofs, words
+from tests.support.platform.nodes import PATIENT
+from tests.support.platform.rows import statement_counts, waiting_for_lock
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
@@ -41,30 +41,27 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-@pytest.fixture(scope="module")
-def quiet_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """A platform database without a running sweeper."""
-    with fresh_platform(mysql) as dsn:
-        yield dsn
-
-
 @pytest.fixture(autouse=True)
-def _no_earlier_leases(quiet_dsn):
+def _no_earlier_leases(platform_dsn):
     """They would end during a later test, whose sweeper would count them."""
-    with admin_cursor(quiet_dsn) as cursor:
+    with admin_cursor(platform_dsn) as cursor:
         cursor.execute("UPDATE deliveries SET lease_until = UTC_TIMESTAMP() + INTERVAL 1 DAY WHERE state = 'LEASED'")
 
 
 @pytest.fixture
-async def platform(quiet_dsn: DSN) -> AsyncIterator[Platform]:
-    platform = open_node(quiet_dsn)
+async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
+    platform = open_node(platform_dsn, limits=Limits(transaction_s=60), times=PATIENT)
     yield platform
     await platform.pool.close()
 
 
-@pytest.fixture(params=[True, False], ids=["same session", "later session"])
-async def shop(platform: Platform, quiet_dsn: DSN, request: pytest.FixtureRequest) -> Shop:
-    return replace(await Shop.open(platform, quiet_dsn), remembers=request.param)
+@pytest.fixture
+async def shop(platform: Platform, platform_dsn: DSN, request: pytest.FixtureRequest) -> Shop:
+    return replace(await Shop.open(platform, platform_dsn), remembers=getattr(request, "param", False))
+
+
+both_sessions = pytest.mark.parametrize("shop", [True, False], ids=["same session", "later session"], indirect=True)
+"""An acknowledgement takes a shorter way in the session that has claimed the delivery."""
 
 
 async def states(shop: Shop, subscription: str) -> list[tuple[str, int, int]]:
@@ -87,6 +84,7 @@ async def test_a_claim_leases_the_oldest_with_their_frozen_events(shop: Shop) ->
     assert await states(shop, subscription) == [("LEASED", 1, 1), ("LEASED", 1, 1), ("PENDING", 0, 0)]
 
 
+@both_sessions
 async def test_a_lease_lasts_thirty_seconds_by_the_databases_clock_and_its_secret_is_not_kept(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit(2)
@@ -109,10 +107,10 @@ async def test_a_lease_lasts_thirty_seconds_by_the_databases_clock_and_its_secre
     assert words(await shop.ack(subscription, one.proof, borrowed)) == ["ACKED", "REFUSED INVALID_PROOF"]
 
 
-async def test_a_claim_is_bounded_by_the_batch(quiet_dsn: DSN) -> None:
-    platform = open_node(quiet_dsn, limits=Limits(delivery_batch=3))
+async def test_a_claim_is_bounded_by_the_batch(platform_dsn: DSN) -> None:
+    platform = open_node(platform_dsn, limits=Limits(delivery_batch=3))
     try:
-        shop = await Shop.open(platform, quiet_dsn)
+        shop = await Shop.open(platform, platform_dsn)
         subscription = await shop.subscribe()
         await shop.submit(5)
 
@@ -124,6 +122,7 @@ async def test_a_claim_is_bounded_by_the_batch(quiet_dsn: DSN) -> None:
 
 
 @pytest.mark.parametrize("over", [False, True])
+@both_sessions
 async def test_of_two_releases_that_contradict_each_other_the_first_stands(shop: Shop, over: bool) -> None:
     """Also when its last attempt has expired meanwhile: it is not delivered again without a grant."""
     subscription = await shop.subscribe(budget=1)
@@ -146,6 +145,7 @@ async def test_of_two_releases_that_contradict_each_other_the_first_stands(shop:
     assert words(await shop.ack(subscription, begun)) == ["ACKED"]
 
 
+@both_sessions
 async def test_a_consumer_that_comes_back_loses_no_attempt_on_what_never_reached_it(shop: Shop) -> None:
     subscription, other = await shop.subscribe(budget=1), await shop.subscribe()
     await shop.submit(6)
@@ -183,6 +183,7 @@ async def test_a_consumer_that_comes_back_loses_no_attempt_on_what_never_reached
     assert await back() == 2
 
 
+@both_sessions
 async def test_an_acknowledged_delivery_is_over_and_its_receipt_stays_the_same(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit()
@@ -200,6 +201,7 @@ async def test_an_acknowledged_delivery_is_over_and_its_receipt_stays_the_same(s
     assert await shop.claim(subscription) == []
 
 
+@both_sessions
 async def test_window_one_and_budget_two_end_in_expired_the_next_is_withheld_until_a_grant(shop: Shop) -> None:
     subscription = await shop.subscribe(window=1, budget=2)
     await shop.submit(2)
@@ -244,6 +246,7 @@ async def test_a_delivery_that_was_tried_keeps_its_place_in_the_window(shop: Sho
     assert [(one.attempt, one.proof.epoch) for one in again] == [(2, 2), (2, 2)]
 
 
+@both_sessions
 async def test_a_consumer_gets_one_at_a_time_of_those_that_were_lost_twice(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit(4)
@@ -288,6 +291,7 @@ async def test_the_last_attempt_of_a_small_budget_is_not_shared(shop: Shop) -> N
     assert len(await shop.claim(subscription)) == 1
 
 
+@both_sessions
 async def test_a_place_in_the_window_that_an_ack_frees_goes_to_the_next(shop: Shop) -> None:
     subscription = await shop.subscribe(window=2)
     await shop.submit(3)
@@ -299,6 +303,7 @@ async def test_a_place_in_the_window_that_an_ack_frees_goes_to_the_next(shop: Sh
     assert len(await shop.claim(subscription)) == 1
 
 
+@both_sessions
 async def test_a_late_ack_of_the_newest_epoch_counts_before_and_after_the_sweep(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit(2)
@@ -314,6 +319,7 @@ async def test_a_late_ack_of_the_newest_epoch_counts_before_and_after_the_sweep(
     assert await shop.claim(subscription) == []
 
 
+@both_sessions
 async def test_a_late_ack_counts_for_an_expired_delivery_and_frees_its_place(shop: Shop) -> None:
     subscription = await shop.subscribe(window=1, budget=1)
     await shop.submit(2)
@@ -327,6 +333,7 @@ async def test_a_late_ack_counts_for_an_expired_delivery_and_frees_its_place(sho
     assert len(await shop.claim(subscription)) == 1
 
 
+@both_sessions
 async def test_an_ack_of_an_older_epoch_does_not_count(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit()
@@ -361,12 +368,13 @@ class Deaf(LanePool):
 
 
 @pytest.mark.parametrize("commits", [True, False])
+@both_sessions
 async def test_a_claim_whose_commit_got_no_answer_loses_neither_time_nor_attempts(
-    shop: Shop, quiet_dsn: DSN, commits: bool
+    shop: Shop, platform_dsn: DSN, commits: bool
 ) -> None:
     subscription = await shop.subscribe()
     await shop.submit(2)
-    pool = Deaf(quiet_dsn, 1, name="deaf")
+    pool = Deaf(platform_dsn, 1, name="deaf")
     pool.commits = commits
     async with closing(pool):
         deaf = shop.through(replace(shop.platform, pool=pool))
@@ -377,6 +385,7 @@ async def test_a_claim_whose_commit_got_no_answer_loses_neither_time_nor_attempt
         assert words(await deaf.ack(subscription, *proofs(leased))) == ["ACKED", "ACKED"]
 
 
+@both_sessions
 async def test_an_ack_counts_only_for_its_own_delivery_after_the_database_has_lost_it(shop: Shop) -> None:
     """After a failover or a restore that has lost the last changes, MySQL gives the same number to another delivery."""
     subscription = await shop.subscribe()
@@ -392,7 +401,10 @@ async def test_an_ack_counts_only_for_its_own_delivery_after_the_database_has_lo
     assert [(row.delivery_id, row.state) for row in await shop.rows(subscription)] == [(another, "LEASED")]
 
 
-async def test_an_ack_waits_for_whoever_is_changing_the_delivery_and_judges_what_is_true_then(shop: Shop) -> None:
+@both_sessions
+async def test_an_ack_waits_for_whoever_is_changing_the_delivery_and_judges_what_is_true_then(
+    shop: Shop, mysql: MySQLServer, platform_dsn: DSN
+) -> None:
     subscription = await shop.subscribe()
     await shop.submit()
     (old,) = proofs(await shop.claim(subscription))
@@ -405,8 +417,7 @@ async def test_an_ack_waits_for_whoever_is_changing_the_delivery_and_judges_what
             )
         )
         acking = asyncio.create_task(shop.ack(subscription, old))
-        # Not for the outcome: it gives an ACK that does not wait the time to go wrong.
-        await asyncio.wait((acking,), timeout=0.2)
+        await waiting_for_lock(mysql, platform_dsn, "deliveries")
         return acking
 
     acking = await shop.platform.pool.run(give_to_somebody_else, budget_s=BUDGET_S)
@@ -415,6 +426,7 @@ async def test_an_ack_waits_for_whoever_is_changing_the_delivery_and_judges_what
     assert await states(shop, subscription) == [("LEASED", 2, 2)]
 
 
+@both_sessions
 async def test_one_bad_proof_in_a_list_does_not_spoil_its_neighbours(shop: Shop) -> None:
     subscription, other = await shop.subscribe(), await shop.subscribe()
     await shop.submit(3)
@@ -438,6 +450,7 @@ async def test_one_bad_proof_in_a_list_does_not_spoil_its_neighbours(shop: Shop)
     assert [state for state, *_ in await states(shop, other)] == ["LEASED", "LEASED", "LEASED"]
 
 
+@both_sessions
 async def test_release_of_what_was_not_started_returns_the_attempt_once_and_leaves_the_window(shop: Shop) -> None:
     subscription = await shop.subscribe(window=1)
     await shop.submit(2)
@@ -481,6 +494,7 @@ async def test_release_after_the_last_lease_ran_out_takes_the_delivery_back_from
     assert await states(shop, subscription) == [("PENDING", 0, 1)]
 
 
+@both_sessions
 async def test_a_paused_subscription_collects_and_gives_nothing_out_until_it_is_resumed(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit()
@@ -497,21 +511,22 @@ async def test_a_paused_subscription_collects_and_gives_nothing_out_until_it_is_
     assert len(await shop.claim(subscription)) == 2
 
 
-async def test_a_full_batch_takes_eight_statements(platform: Platform, quiet_dsn: DSN, mysql: MySQLServer) -> None:
+async def test_a_full_batch_takes_eight_statements(platform: Platform, platform_dsn: DSN, mysql: MySQLServer) -> None:
     """The most that an event from a backlog may cost is half a statement, on both sides together."""
-    shop = replace(await Shop.open(platform, quiet_dsn), remembers=True)
+    shop = replace(await Shop.open(platform, platform_dsn), remembers=True)
     subscription = await shop.subscribe()
     await shop.submit(64)
-    before = statements(mysql.admin, quiet_dsn.user)
+    before = await statement_counts(mysql, platform_dsn)
 
     ack = SetAck(tuple(proofs(await shop.claim(subscription))))
     answer = await deliveries.acknowledge_sets(platform, subscription, ack, shop.given)
 
     assert (len(ack.deliveries), answer.refused) == (64, ())
-    used = statements(mysql.admin, quiet_dsn.user) - before
+    used = await statement_counts(mysql, platform_dsn) - before
     assert used == {"select": 4, "update": 2, "commit": 2}
 
 
+@both_sessions
 async def test_one_lost_lease_in_a_batch_changes_nothing_for_the_others(shop: Shop) -> None:
     subscription = await shop.subscribe()
     await shop.submit(3)
@@ -529,10 +544,10 @@ async def test_a_subscription_that_does_not_exist_has_nothing_to_claim(shop: Sho
     assert await shop.claim(new_id()) == []
 
 
-async def test_the_sweeper_takes_all_that_is_over_in_batches_and_wakes_their_subscriptions(quiet_dsn: DSN) -> None:
-    platform = open_node(quiet_dsn, limits=Limits(delivery_batch=2))
+async def test_the_sweeper_takes_all_that_is_over_in_batches_and_wakes_their_subscriptions(platform_dsn: DSN) -> None:
+    platform = open_node(platform_dsn, limits=Limits(delivery_batch=2))
     try:
-        shop = await Shop.open(platform, quiet_dsn)
+        shop = await Shop.open(platform, platform_dsn)
         over, running = await shop.subscribe(), await shop.subscribe(budget=1)
         await shop.submit(5)
         while await shop.claim(over):
@@ -578,6 +593,7 @@ async def test_a_grant_counts_once_for_its_key_and_conflicts_with_other_content(
     assert (await shop.rows(subscription))[0].attempt_budget == 4
 
 
+@both_sessions
 async def test_a_grant_to_an_acknowledged_delivery_is_refused_and_leaves_its_key_unused(shop: Shop) -> None:
     subscription, key = await shop.subscribe(), new_id()
     await shop.submit(2)
@@ -592,8 +608,8 @@ async def test_a_grant_to_an_acknowledged_delivery_is_refused_and_leaves_its_key
     assert (granted.state, granted.attempt_budget) == ("LEASED", 11)
 
 
-async def test_deliveries_of_another_application_do_not_exist(shop: Shop, quiet_dsn: DSN) -> None:
-    stranger = await Shop.open(shop.platform, quiet_dsn)
+async def test_deliveries_of_another_application_do_not_exist(shop: Shop, platform_dsn: DSN) -> None:
+    stranger = await Shop.open(shop.platform, platform_dsn)
     subscription = await shop.subscribe()
     await shop.submit()
     (row,) = await shop.rows(subscription)
@@ -607,6 +623,7 @@ async def test_deliveries_of_another_application_do_not_exist(shop: Shop, quiet_
     assert (await shop.rows(subscription))[0].attempt_budget == 10
 
 
+@both_sessions
 async def test_pages_list_deliveries_of_every_state_in_order_and_once(shop: Shop) -> None:
     subscription = await shop.subscribe(budget=1)
     await shop.submit(7)

@@ -14,11 +14,11 @@ from orbit.protocol.json.values import new_id
 from orbit.server.records.ledger import Ledger
 from orbit.server.wake import subscription_key
 from tests.support.database.lanes import closing
-from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.platform.nodes import Api, fresh_credentials, patient_node
 from tests.support.platform.rows import rows, sql, waiting_for_lock
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable
 
     import httpx
 
@@ -29,6 +29,14 @@ if TYPE_CHECKING:
 
 ALL_TYPES = [one.value for one in EventType]
 BUDGET_S = 10.0
+
+
+@pytest.fixture(scope="module")
+async def node(platform_dsn: DSN) -> AsyncIterator[Node]:
+    """A node without a sweeper, which would also wake whoever waits for a subscription."""
+    async with patient_node(platform_dsn) as running:
+        await running.stop_sweeping()
+        yield running
 
 
 async def deliveries(node: Node, subscription_id: str) -> list[tuple[Any, ...]]:
@@ -279,18 +287,14 @@ async def test_whoever_waits_for_a_subscription_is_woken_by_what_concerns_it(api
         assert answer.is_success
         return await watch.wait(0)
 
-    async def always_wakes(request: Callable[[], Awaitable[httpx.Response]]) -> bool:
-        """The sweeper also wakes those who wait, twice a second if there are deliveries, but not each time."""
-        return all([await wakes(request()) for _ in range(3)])
-
     with node.platform.wake.watch(subscription_key(subscription_id)) as watch:
         assert not await wakes(api.submit())
         task_id = (await api.submit("a")).json()["task"]["task_id"]
         assert await wakes(api.cancel(task_id))
-        assert not await always_wakes(lambda: api.cancel(task_id))
+        assert not await wakes(api.cancel(task_id))
         assert await wakes(api.http.post(f"{path}/pause"))
         assert await wakes(api.http.post(f"{path}/resume"))
     other = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
     with node.platform.wake.watch(subscription_key(other)) as watch:
         assert await wakes(api.submit("b"))
-        assert not await always_wakes(lambda: api.submit("b"))
+        assert not await wakes(api.submit("b"))

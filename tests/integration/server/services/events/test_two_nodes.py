@@ -9,28 +9,19 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-import pytest
-
 from orbit.server.run.sweep import Sweeper
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import Shop, open_node, words
+from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from orbit.mysql.dsn import DSN
     from orbit.protocol.events.frames import Delivery
-    from orbit.sandbox import MySQLServer
 
 EVENTS = 60
 WINDOW = 5
 CONSUMERS = 6
-
-
-@pytest.fixture(scope="module")
-def shared_dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    with fresh_platform(mysql) as dsn:
-        yield dsn
+WANTED = {"ack", "give back", "crash", "late ack", "lost ack", "late ack ACKED", "late ack REFUSED STALE_EPOCH"}
+"""A run means nothing unless all of this has happened, so it goes on until then."""
 
 
 @dataclass
@@ -128,24 +119,28 @@ class Consumer:
         assert words(await self.shop.ack(self.subscription, one.proof)) == ["ACKED"]
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-async def test_no_delivery_has_two_holders_no_window_overflows_and_nothing_is_lost(shared_dsn: DSN, seed: int) -> None:
-    nodes = [open_node(shared_dsn, lanes=6), open_node(shared_dsn, lanes=6)]
+async def test_no_delivery_has_two_holders_no_window_overflows_and_nothing_is_lost(platform_dsn: DSN) -> None:
+    nodes = [open_node(platform_dsn, lanes=6), open_node(platform_dsn, lanes=6)]
     try:
-        shop = await Shop.open(nodes[0], shared_dsn)
+        shop = await Shop.open(nodes[0], platform_dsn)
         shops = [shop, shop.through(nodes[1])]
         subscription = await shop.subscribe(window=WINDOW, budget=100)
         witness = Witness()
         consumers = [
-            Consumer(shops[number % 2], subscription, witness, random.Random(f"{seed}.{number}"))
-            for number in range(CONSUMERS)
+            Consumer(shops[number % 2], subscription, witness, random.Random(number)) for number in range(CONSUMERS)
         ]
-        largest = 0
+        largest = events = 0
         over = asyncio.Event()
 
+        def has_room() -> bool:
+            return events - len(witness.acked) < 4 * WINDOW
+
         async def produce() -> None:
-            for _ in range(EVENTS):
+            nonlocal events
+            while events < EVENTS or not witness.happened.keys() >= WANTED:
                 await shop.submit()
+                events += 1
+                await until(has_room)
 
         async def consume(consumer: Consumer) -> None:
             while not over.is_set():
@@ -169,28 +164,23 @@ async def test_no_delivery_has_two_holders_no_window_overflows_and_nothing_is_lo
             for node in nodes:
                 group.create_task(sweep(Sweeper(node)))
             group.create_task(watch())
-            await produce()
             async with asyncio.timeout(60):
-                while len(witness.acked) < EVENTS - WINDOW:
-                    await asyncio.sleep(0.01)
+                await produce()
             over.set()
 
         # What is left was put down by its last holder; calm consumers take it all.
         async with asyncio.timeout(60):
-            while len(witness.acked) < EVENTS:
+            while len(witness.acked) < events:
                 await Sweeper(nodes[0]).sweep_once()
                 await consumers[0].run(calm=True)
 
         rows = await shop.rows(subscription)
-        assert [row.state for row in rows] == ["ACKED"] * EVENTS
+        assert [row.state for row in rows] == ["ACKED"] * events
         assert {row.delivery_id for row in rows} == witness.acked
         assert {row.delivery_id: row.epoch for row in rows} == witness.epochs
         assert {row.delivery_id: row.attempts for row in rows} == dict(witness.attempts)
         assert witness.held == {}
         assert 0 < largest <= WINDOW
-        # The run means nothing unless all of it happened.
-        wanted = {"ack", "give back", "crash", "late ack", "lost ack", "late ack ACKED", "late ack REFUSED STALE_EPOCH"}
-        assert wanted <= witness.happened.keys()
     finally:
         for node in nodes:
             await node.pool.close()

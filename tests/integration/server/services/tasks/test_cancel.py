@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.protocol.worker.attempt import AttemptState, Disposition, Outcome
-from orbit.server.services.workers import expiry
 from orbit.server.wake import instance_key, queue_key, subscription_key
 from tests.support.platform.nodes import Api, running_node
-from tests.support.platform.reviews import AGAIN_AT_ONCE, Floor, resolve, retry
+from tests.support.platform.reviews import AGAIN_AT_ONCE, Floor, resolve, retry, sweep_leases
 from tests.support.platform.rows import rows
 from tests.support.wire.client import Refusal
 from tests.support.wire.worker_client import WorkerClient, registration, report
@@ -49,7 +48,7 @@ async def end_lease(node: Node, task_id: str) -> None:
         "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) WHERE task_id = :id AND state <> 'ENDED'",
         id=task_id,
     )
-    await expiry.end_leases(node.platform)
+    await sweep_leases(node)
 
 
 async def test_a_claimed_task_is_cancelled_at_once_and_its_worker_is_told(floor: Floor) -> None:

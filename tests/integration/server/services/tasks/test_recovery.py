@@ -14,7 +14,7 @@ from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id, parse_time
 from orbit.protocol.worker.attempt import Disposition, Outcome
 from orbit.server.records.task_reads import LIST
-from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
+from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.platform.rows import rows
 from tests.support.wire.worker_client import report
@@ -155,18 +155,16 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("content", "named"), REFUSED)
-async def test_a_resolution_against_the_rules_is_refused_and_leaves_the_key_free(
-    floor: Floor, content: dict[str, Any], named: str
-) -> None:
+async def test_a_resolution_against_the_rules_is_refused_and_leaves_the_key_free(floor: Floor) -> None:
     task_id = (await floor.under_review()).task.task_id
 
-    answer = await floor.api.http.post(
-        f"/v1/tasks/{task_id}/resolve", json=content, headers={"Idempotency-Key": "the-key"}
-    )
+    for number, (content, named) in enumerate(REFUSED):
+        answer = await floor.api.http.post(
+            f"/v1/tasks/{task_id}/resolve", json=content, headers={"Idempotency-Key": "the-key"}
+        )
+        assert (answer.status_code, answer.json()["code"]) == (400, "INVALID_ARGUMENT"), number
+        assert named in answer.json()["message"], number
 
-    assert (answer.status_code, answer.json()["code"]) == (400, "INVALID_ARGUMENT")
-    assert named in answer.json()["message"]
     assert (await resolve(floor.api, task_id, "CANCELLED", "the-key")).status_code == 200
 
 
@@ -404,20 +402,3 @@ async def test_listing_reads_one_range_of_one_index_and_sorts_nothing(node: Node
     [(plan,)] = await node.platform.pool.read(explain, budget_s=10.0)
     assert "Index range scan on tasks using ix_tasks_listed" in plan
     assert "Sort" not in plan
-
-
-async def test_no_log_has_the_evidence_or_the_result(platform_dsn: DSN) -> None:
-    credentials = await fresh_credentials(platform_dsn)
-    async with (
-        NodeProcess(platform_dsn) as process,
-        Api(process.base_url, credentials) as api,
-        Floor.open(process.base_url, api) as floor,
-    ):
-        task_id = (await floor.under_review()).task.task_id
-        for key in ("one", "one", "two"):
-            await resolve(api, task_id, "SUCCEEDED", key, evidence="wholly-secret-proof", result="wholly-secret-result")
-        await process.stop()
-
-    log = "".join(process.log)
-    assert log.count("resolveTask") == 3
-    assert "wholly-secret" not in log

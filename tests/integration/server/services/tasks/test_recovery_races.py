@@ -17,7 +17,7 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import Disposition, Outcome
 from orbit.server.services.workers import expiry
 from tests.support.platform.nodes import Api
-from tests.support.platform.reviews import AGAIN_LATER, Floor, resolve, retry
+from tests.support.platform.reviews import AGAIN_LATER, Floor, resolve, retry, sweep_leases
 from tests.support.platform.rows import rows
 from tests.support.wire.client import Refusal
 from tests.support.wire.worker_client import report
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.attempt import CommandResult
     from tests.support.platform.nodes import Node
 
-SEEDS = [1, 2]
+SEEDS = [1, pytest.param(2, marks=pytest.mark.long)]
 TASKS = 20
 ENDS = {"task.succeeded", "task.failed", "task.cancelled"}
 
@@ -236,7 +236,7 @@ async def test_a_cancellation_meets_the_sweeper(floor: Floor, node: Node, seed: 
             await expiry.end_leases(node.platform)
 
     answers, *_ = await asyncio.gather(asyncio.gather(*(cancel(floor, one, draw) for one in ones)), sweep(), sweep())
-    await expiry.end_leases(node.platform)
+    await sweep_leases(node)
 
     codes = set()
     for one, kind, answered in zip(ones, kinds, answers, strict=True):

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
     ReceiverProcess,
-    message,
-    outcome,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -31,24 +27,21 @@ def acked(count: int) -> Any:
     return lambda rows: [row["state"] for row in rows] == ["ACKED"] * count
 
 
-@pytest.mark.parametrize(
-    ("word", "given", "result"),
-    [
-        ("SUCCEEDED", {"result": {"n": 1}}, '{"n":1}'),
-        ("FAILED", {"error_code": "NEVER_HAPPENED"}, None),
-        ("CANCELLED", {}, None),
-    ],
-)
+RESOLUTIONS: list[tuple[str, dict[str, Any], str | None]] = [
+    ("SUCCEEDED", {"result": {"n": 1}}, '{"n":1}'),
+    ("FAILED", {"error_code": "NEVER_HAPPENED"}, None),
+    ("CANCELLED", {}, None),
+]
+
+
+async def views(receiver: Bench) -> dict[str, tuple[Any, ...]]:
+    """State, version, result and the number of applied events of each task."""
+    shown = ("state", "task_version", "result", "applied_events")
+    return {view["task_id"]: tuple(view[name] for name in shown) for view in await receiver.views()}
+
+
 async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_said(
-    tmp_path: Path,
-    node: Node,
-    api: Api,
-    credentials: dict[str, Any],
-    receiver: Bench,
-    platform_dsn: DSN,
-    word: str,
-    given: dict[str, Any],
-    result: str | None,
+    tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: Bench, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, event_types=RESULTS)
     variables = receiver_variables(
@@ -60,29 +53,21 @@ async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_
     )
     async with (
         Floor.open(node.base_url, api) as floor,
-        ReceiverProcess("consume", variables=variables) as process,
+        ReceiverProcess("consume", variables=variables),
     ):
-        await process.logged(message("consuming"))
-        task_id = (await floor.under_review()).task.task_id
-        await until_deliveries(platform_dsn, subscription_id, acked(1))
-        before = await receiver.view()
-        # An intent is no event: the view does not move.
-        await api.cancel(task_id)
+        tasks = [(await floor.under_review()).task.task_id for _ in RESOLUTIONS]
+        await until_deliveries(platform_dsn, subscription_id, acked(len(tasks)))
+        assert await views(receiver) == dict.fromkeys(tasks, ("NEEDS_REVIEW", 4, None, 1))
 
-        await resolve(api, task_id, word, **given)
-        await until_deliveries(platform_dsn, subscription_id, acked(2))
-        await process.logged(outcome("applied"), count=2)
+        for task_id, (word, given, _) in zip(tasks, RESOLUTIONS, strict=True):
+            # An intent is no event: the view does not move.
+            await api.cancel(task_id)
+            await resolve(api, task_id, word, **given)
+        await until_deliveries(platform_dsn, subscription_id, acked(2 * len(tasks)))
 
-    assert (before["task_id"], before["state"], before["task_version"], before["result"]) == (
-        task_id,
-        "NEEDS_REVIEW",
-        4,
-        None,
-    )
-    after = await receiver.view()
-    assert (after["task_id"], after["state"], after["task_version"], after["result"]) == (task_id, word, 5, result)
-    assert after["applied_events"] == 2
-    assert len(await receiver.inbox()) == 2
+    after = await views(receiver)
+    assert [after[task_id] for task_id in tasks] == [(word, 5, result, 2) for word, _, result in RESOLUTIONS]
+    assert len(await receiver.inbox()) == 2 * len(tasks)
 
 
 async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_stays(
@@ -107,5 +92,4 @@ async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_s
         await floor.worker.finish(report(one.attempt, result='{"text":"a"}'))
         await until_deliveries(platform_dsn, subscription_id, acked(2))
 
-    views = {view["task_id"]: (view["state"], view["task_version"], view["result"]) for view in await receiver.views()}
-    assert views == {old_id: ("NEEDS_REVIEW", 4, None), new_id: ("SUCCEEDED", 4, '{"text":"a"}')}
+    assert await views(receiver) == {old_id: ("NEEDS_REVIEW", 4, None, 1), new_id: ("SUCCEEDED", 4, '{"text":"a"}', 1)}

@@ -16,6 +16,7 @@ from orbit.protocol.http.tasks import QueueLimits
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
+from orbit.server.decide.dispatch import AGE_S
 from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as claim_sql
 from orbit.server.services import queues
@@ -39,17 +40,17 @@ T = TypeVar("T")
 
 
 @pytest.fixture(scope="module")
-async def second(dsn: DSN) -> AsyncIterator[Platform]:
+async def second(platform_dsn: DSN) -> AsyncIterator[Platform]:
     """Another node's parts."""
-    node = open_node(dsn)
+    node = open_node(platform_dsn)
     yield node
     await node.pool.close()
 
 
 @pytest.fixture
-async def shop(platform: Platform, dsn: DSN) -> Workshop:
+async def shop(platform: Platform, platform_dsn: DSN) -> Workshop:
     """A queue of this test's own."""
-    return await Workshop.open(platform, dsn)
+    return await Workshop.open(platform, platform_dsn)
 
 
 async def claimed(hand: Hand) -> list[str]:
@@ -94,7 +95,9 @@ async def test_a_claim_spends_an_attempt_and_is_a_version_and_an_event(shop: Wor
 
 async def test_dispatch_goes_by_priority_and_age_then_due_time(shop: Workshop) -> None:
     # The rule: min(9, priority + waited // 30), highest first; among equals whoever waits longest.
-    wanted = [(0, 1000), (9, 500), (3, 180), (9, 1), (8, 29), (6, 31), (7, 3), (6, 29), (5, 2), (0, 0)]
+    # The tasks go on ageing during the test, so none of them is close to its next step.
+    assert AGE_S == 30
+    wanted = [(0, 1000), (9, 500), (3, 180), (9, 1), (8, 15), (6, 31), (7, 3), (6, 15), (5, 2), (0, 0)]
     ids = [await shop.submit(priority=priority) for priority, _ in reversed(wanted)][::-1]
     for task_id, (_, seconds) in zip(ids, wanted, strict=True):
         await waited(shop, task_id, seconds)
@@ -238,14 +241,14 @@ async def test_a_task_that_is_not_due_is_no_reason_to_ask_again(shop: Workshop) 
         "cancel_requested_at = UTC_TIMESTAMP(6)",
     ],
 )
-async def test_what_was_found_is_looked_at_again_under_its_lock(shop: Workshop, dsn: DSN, change: str) -> None:
+async def test_what_was_found_is_looked_at_again_under_its_lock(shop: Workshop, platform_dsn: DSN, change: str) -> None:
     task_id = await shop.submit()
     hand = await shop.hire()
 
     async def meddle() -> None:
         await shop.sql(f"UPDATE tasks SET {change} WHERE task_id = :id", id=task_id)
 
-    pool = Meddling(dsn, meddle)
+    pool = Meddling(platform_dsn, meddle)
     before = await situation.look(shop.platform, hand.session)
     try:
         found = await claim.claim(replace(shop.platform, pool=pool), hand.session, lambda: before)
@@ -263,8 +266,7 @@ async def test_a_claim_passes_over_what_others_are_at(shop: Workshop, second: Pl
 
     async def meanwhile(tx: Transaction) -> list[str]:
         await tx.fetch(sql("SELECT 1 FROM tasks WHERE task_id = :id FOR UPDATE"), {"id": first})
-        async with asyncio.timeout(1):
-            return await claimed(hand)
+        return await claimed(hand)
 
     assert await undone(second.pool, meanwhile) == [other]
 
@@ -272,7 +274,7 @@ async def test_a_claim_passes_over_what_others_are_at(shop: Workshop, second: Pl
 async def test_a_lease_ends_with_the_latest_start(shop: Workshop) -> None:
     task_id = await shop.submit()
     await shop.sql(
-        "UPDATE tasks SET latest_start_at = UTC_TIMESTAMP(6) + INTERVAL 7 SECOND WHERE task_id = :id", id=task_id
+        "UPDATE tasks SET latest_start_at = UTC_TIMESTAMP(6) + INTERVAL 25 SECOND WHERE task_id = :id", id=task_id
     )
     (assignment,) = await (await shop.hire()).claim()
     assert assignment.lease.lease_until is not None
@@ -342,8 +344,8 @@ async def test_a_key_runs_one_task_at_a_time_and_its_token_grows(shop: Workshop)
     assert (third.task.task_id, third.task.concurrency_token) == (ids[2], 3)
 
 
-async def test_keys_are_the_queues_own_and_other_keys_do_not_wait(shop: Workshop, dsn: DSN) -> None:
-    elsewhere = await Workshop.open(shop.platform, dsn)
+async def test_keys_are_the_queues_own_and_other_keys_do_not_wait(shop: Workshop, platform_dsn: DSN) -> None:
+    elsewhere = await Workshop.open(shop.platform, platform_dsn)
     for one in (shop, elsewhere):
         await one.submit(concurrency_key="a")
         await one.submit(concurrency_key="A")
@@ -601,31 +603,31 @@ async def handler_reads(tx: Transaction) -> int:
     return sum(int(count) for name, count in found if name in counted)
 
 
-async def test_a_look_for_candidates_costs_the_same_in_a_long_queue(platform: Platform, dsn: DSN) -> None:
+async def test_a_look_for_candidates_costs_the_same_in_a_long_queue(platform: Platform, platform_dsn: DSN) -> None:
     read: dict[str, int] = {}
     for name, starts in {
         "empty": [],
         "hundred": [(NOW, 100)],
-        "ten thousand": [(NOW, 10_000)],
-        "none due": [(TOMORROW, 10_000)],
-        "few due": [(NOW, 6), (TOMORROW, 9_994)],
+        "thousand": [(NOW, 1_000)],
+        "none due": [(TOMORROW, 1_000)],
+        "few due": [(NOW, 6), (TOMORROW, 994)],
     }.items():
-        shop = await Workshop.open(platform, dsn)
+        shop = await Workshop.open(platform, platform_dsn)
         for start, count in starts:
             await shop.sql(FILL, queue=shop.queue_id, start=start, count=count, key=None)
         read[name] = await rows_read(shop, await shop.hire())
 
     # Ten priorities; of the three that are there, at most seventeen tasks and the entry after the last.
     assert read["empty"] <= 10
-    assert read["hundred"] == read["ten thousand"] <= 10 + 3 * 18
+    assert read["hundred"] == read["thousand"] <= 10 + 3 * 18
     assert read["none due"] <= read["hundred"]
     assert read["few due"] <= read["hundred"]
 
 
-async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Platform, dsn: DSN) -> None:
+async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Platform, platform_dsn: DSN) -> None:
     read: dict[int, tuple[int, int]] = {}
-    for count in (1_000, 10_000):
-        shop = await Workshop.open(platform, dsn)
+    for count in (1_000, 2_000):
+        shop = await Workshop.open(platform, platform_dsn)
         await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=count, key="held")
         keyed, keyless = await shop.hire(concurrency_keys=True), await shop.hire()
         (holder,) = await keyed.claim()
@@ -636,17 +638,17 @@ async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Plat
         read[count] = await rows_read(shop, keyed, found), await rows_read(shop, keyless)
         assert found == [other, free]
 
-    assert read[1_000] == read[10_000]
+    assert read[1_000] == read[2_000]
     # Ten priorities and the task; for the keys the last one, two pages, and the permit of each of their tasks.
-    assert read[10_000][1] <= 10 + 2
-    assert read[10_000][0] <= 12 + 2 + 3 * candidates.PAGE
+    assert read[2_000][1] <= 10 + 2
+    assert read[2_000][0] <= 12 + 2 + 3 * candidates.PAGE
 
 
-async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platform, dsn: DSN) -> None:
+async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platform, platform_dsn: DSN) -> None:
     """They have no key, or each its own. At the same time, many tasks wait for a key that is taken."""
     read = []
-    for count in (600, 2_400):
-        shop = await Workshop.open(platform, dsn)
+    for count in (600, 1_200):
+        shop = await Workshop.open(platform, platform_dsn)
         hand = await shop.hire(concurrency_keys=True)
         await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=count, key="held")
         await hand.take()

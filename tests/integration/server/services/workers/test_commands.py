@@ -32,9 +32,9 @@ S = timedelta(seconds=1)
 
 
 @pytest.fixture
-async def shop(platform: Platform, dsn: DSN) -> Workshop:
+async def shop(platform: Platform, platform_dsn: DSN) -> Workshop:
     """A queue of this test's own."""
-    return await Workshop.open(platform, dsn)
+    return await Workshop.open(platform, platform_dsn)
 
 
 @pytest.fixture
@@ -78,15 +78,15 @@ async def test_a_start_is_a_version_an_event_and_a_lease_from_now(shop: Workshop
 
 async def test_a_lease_passes_neither_the_attempts_timeout_nor_the_deadline(shop: Workshop, hand: Hand) -> None:
     short, late = (
-        await shop.submit(retry={"attempt_timeout_ms": 5_000}),
-        await shop.submit(task_timeout_ms=8_000, retry={"attempt_timeout_ms": 60_000}),
+        await shop.submit(retry={"attempt_timeout_ms": 20_000}),
+        await shop.submit(task_timeout_ms=25_000, retry={"attempt_timeout_ms": 60_000}),
     )
     for assignment in await hand.claim():
         await hand.start(assignment.attempt)
         await hand.renew(assignment.attempt)
 
     [row] = await shop.attempts(short)
-    assert row["lease_until"] == row["timeout_at"] == row["started_at"] + 5 * S
+    assert row["lease_until"] == row["timeout_at"] == row["started_at"] + 20 * S
     [row] = await shop.attempts(late)
     assert row["lease_until"] == (await shop.task(late))["deadline_at"]
 
@@ -201,11 +201,13 @@ async def test_a_message_id_stands_for_one_attempt_of_its_instance(shop: Worksho
     assert (await other.start(await other.take(), start_id)).disposition is Disposition.APPLIED
 
 
-async def test_two_attempts_at_once_under_one_message_id_are_one_start(shop: Workshop, hand: Hand, dsn: DSN) -> None:
+async def test_two_attempts_at_once_under_one_message_id_are_one_start(
+    shop: Workshop, hand: Hand, platform_dsn: DSN
+) -> None:
     for _ in range(2 * 8):
         await shop.submit()
     attempts = [one.attempt for _ in range(2) for one in await hand.claim()]
-    node = open_node(dsn)
+    node = open_node(platform_dsn)
     try:
         elsewhere = hand.through(node)
         for one, other in zip(attempts[::2], attempts[1::2], strict=True):
@@ -519,11 +521,11 @@ async def test_a_resume_proves_and_prolongs_nothing(shop: Workshop, hand: Hand) 
     assert await shop.attempts(task_id) == before
 
 
-async def test_only_the_proof_of_the_attempt_speaks_for_it(shop: Workshop, hand: Hand, dsn: DSN) -> None:
+async def test_only_the_proof_of_the_attempt_speaks_for_it(shop: Workshop, hand: Hand, platform_dsn: DSN) -> None:
     await shop.submit()
     attempt = await hand.take()
     stranger = await shop.hire()
-    outsider = await (await Workshop.open(shop.platform, dsn)).hire()
+    outsider = await (await Workshop.open(shop.platform, platform_dsn)).hire()
 
     async def every(who: Hand, one: Attempt) -> set[ErrorCode]:
         return {
@@ -574,12 +576,12 @@ async def test_a_result_of_the_largest_size_goes_through(shop: Workshop, hand: H
     assert (await shop.task(task_id))["result"] == result
 
 
-async def test_reports_of_one_attempt_at_once_end_it_once(shop: Workshop, hand: Hand, dsn: DSN) -> None:
+async def test_reports_of_one_attempt_at_once_end_it_once(shop: Workshop, hand: Hand, platform_dsn: DSN) -> None:
     """The same message, the same report under other messages, and another report, all at the same time."""
     task_id = await shop.submit()
     attempt = await hand.run()
     message_id = new_id()
-    node = open_node(dsn)
+    node = open_node(platform_dsn)
     try:
         elsewhere = hand.through(node)
         results = await asyncio.gather(

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-async def shop(platform: Platform, dsn: DSN) -> Workshop:
+async def shop(platform: Platform, platform_dsn: DSN) -> Workshop:
     """A queue of this test's own."""
-    return await Workshop.open(platform, dsn)
+    return await Workshop.open(platform, platform_dsn)
 
 
 async def test_a_waiting_worker_gets_a_new_task_in_the_transaction_that_accepts_it(shop: Workshop) -> None:

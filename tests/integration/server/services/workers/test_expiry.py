@@ -10,48 +10,48 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import DatabaseError
+from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import Outcome
 from orbit.server.run.sweep import Sweeper
 from orbit.server.services.workers import expiry
 from orbit.server.wake import queue_key
+from tests.support.database import admin
 from tests.support.database.lanes import undone
-from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import open_node
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Meddling, Workshop
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
-    from orbit.sandbox import MySQLServer
     from orbit.server.platform import Platform
 
 RETRIES = {"max_attempts": 2, "initial_delay_ms": 1_000, "max_delay_ms": 1_000}
 BATCH = 4
 
 
-@pytest.fixture
-def dsn(mysql: MySQLServer) -> Iterator[DSN]:
-    """A platform without any node but the test's own, and without other tests' leases."""
-    with fresh_platform(mysql) as fresh:
-        yield fresh
+@pytest.fixture(autouse=True)
+async def _no_earlier_tasks(platform_dsn: DSN) -> None:
+    """A sweeper would count them."""
+    for table in ("tasks", "attempts"):
+        await admin.sql(platform_dsn, f"DELETE FROM {table}")
 
 
 @pytest.fixture
-async def platform(dsn: DSN) -> AsyncIterator[Platform]:
+async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
     """One node's parts."""
-    node = open_node(dsn, limits=Limits(sweep_batch=BATCH))
+    node = open_node(platform_dsn, limits=Limits(sweep_batch=BATCH))
     yield node
     await node.pool.close()
 
 
 @pytest.fixture
-async def shop(platform: Platform, dsn: DSN) -> Workshop:
+async def shop(platform: Platform, platform_dsn: DSN) -> Workshop:
     """A queue of this test's own."""
-    return await Workshop.open(platform, dsn)
+    return await Workshop.open(platform, platform_dsn)
 
 
 async def test_a_started_attempt_of_a_task_that_reconciles_needs_a_person(shop: Workshop) -> None:
@@ -149,7 +149,7 @@ async def test_a_running_task_is_not_ended_by_its_latest_start(shop: Workshop) -
 @pytest.mark.parametrize(
     "change", ["lease_until = UTC_TIMESTAMP(6) + INTERVAL 30 SECOND", "state = 'ENDED', ended_at = lease_until"]
 )
-async def test_a_lease_is_looked_at_again_under_its_lock(shop: Workshop, dsn: DSN, change: str) -> None:
+async def test_a_lease_is_looked_at_again_under_its_lock(shop: Workshop, platform_dsn: DSN, change: str) -> None:
     task_id = await shop.submit()
     await (await shop.hire()).run()
     await shop.lapse(task_id)
@@ -157,7 +157,7 @@ async def test_a_lease_is_looked_at_again_under_its_lock(shop: Workshop, dsn: DS
     async def meddle() -> None:
         await shop.sql(f"UPDATE attempts SET {change} WHERE task_id = :id", id=task_id)
 
-    pool = Meddling(dsn, meddle)
+    pool = Meddling(platform_dsn, meddle)
     try:
         assert await expiry.end_leases(replace(shop.platform, pool=pool)) == 0
     finally:
@@ -174,7 +174,7 @@ async def test_one_pass_ends_more_than_a_batch(shop: Workshop) -> None:
     assert await shop.sweep() == len(ids)
 
 
-async def test_sweepers_of_several_nodes_end_each_once(shop: Workshop, dsn: DSN) -> None:
+async def test_sweepers_of_several_nodes_end_each_once(shop: Workshop, platform_dsn: DSN) -> None:
     """More than several batches of leases and of waiting tasks, at three nodes at once."""
     leased = [await shop.submit(retry=RETRIES) for _ in range(3 * BATCH + 1)]
     while await (await shop.hire()).claim():
@@ -184,7 +184,7 @@ async def test_sweepers_of_several_nodes_end_each_once(shop: Workshop, dsn: DSN)
         await shop.lapse(task_id)
     for task_id in waiting:
         await shop.sql("UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) WHERE task_id = :id", id=task_id)
-    others = [open_node(dsn, lanes=2, limits=shop.platform.limits) for _ in range(2)]
+    others = [open_node(platform_dsn, lanes=2, limits=shop.platform.limits) for _ in range(2)]
     shops = [shop, *map(shop.through, others)]
 
     try:
@@ -204,9 +204,9 @@ async def test_sweepers_of_several_nodes_end_each_once(shop: Workshop, dsn: DSN)
     assert nodes <= {one.platform.node for one in shops}
 
 
-async def test_a_finish_and_a_sweeper_at_once_leave_one_ending(shop: Workshop, dsn: DSN) -> None:
+async def test_a_finish_and_a_sweeper_at_once_leave_one_ending(shop: Workshop, platform_dsn: DSN) -> None:
     hand = await shop.hire()
-    node = open_node(dsn, limits=shop.platform.limits)
+    node = open_node(platform_dsn, limits=shop.platform.limits)
     try:
         for _ in range(5):
             task_id = await shop.submit(retry=RETRIES)
@@ -245,13 +245,9 @@ async def test_more_than_a_batch_that_cannot_be_written_does_not_hold_up_the_res
             version=1 if task_id == ids[-1] else 18446744073709551615,
             id=task_id,
         )
-    try:
-        assert await shop.sweep() == 1
-        assert (await shop.task(ids[-1]))["state"] == "FAILED"
-        assert await shop.sweep() == 0
-    finally:
-        await shop.sql("UPDATE tasks SET version = 1 WHERE queue_id = :id", id=shop.queue_id)
-        await shop.sweep()
+    assert await shop.sweep() == 1
+    assert (await shop.task(ids[-1]))["state"] == "FAILED"
+    assert await shop.sweep() == 0
 
 
 async def test_an_ending_wakes_who_waits_for_tasks(shop: Workshop) -> None:
@@ -273,13 +269,20 @@ async def test_one_pass_of_the_sweeper_does_it_all(shop: Workshop) -> None:
     assert await Sweeper(shop.platform).sweep_once() == 2
 
 
+class Hurried(LanePool):
+    """A pool with little time for the transactions that write. Its reads have their usual time."""
+
+    async def run_again(self, work, *, budget_s):
+        return await super().run_again(work, budget_s=0.3)
+
+
 async def test_a_database_that_is_busy_is_not_mistaken_for_a_row_that_cannot_be_written(
-    shop: Workshop, dsn: DSN
+    shop: Workshop, platform_dsn: DSN
 ) -> None:
     task_id = await shop.submit()
     await (await shop.hire()).take()
     await shop.lapse(task_id)
-    hurried = open_node(dsn, limits=Limits(transaction_s=0.5))
+    hurried = replace(shop.platform, pool=Hurried(platform_dsn, 1, name="hurried"))
 
     async def meanwhile(tx: Transaction) -> None:
         await tx.fetch(sql("SELECT 1 FROM queues WHERE queue_id = :id FOR UPDATE"), {"id": shop.queue_id})

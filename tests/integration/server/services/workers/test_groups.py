@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from bench.harness.meters import statements
 from orbit.mysql.group_commit import GroupTally
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import QueueLimits, TaskState
@@ -18,7 +17,7 @@ from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability
 from orbit.server.services import queues
 from orbit.server.services.workers.assignments import Next
-from tests.support.platform.rows import sql
+from tests.support.platform.rows import sql, statement_counts
 from tests.support.platform.workshop import Hand, Workshop
 
 if TYPE_CHECKING:
@@ -34,9 +33,9 @@ MANY = 8
 
 
 @pytest.fixture
-async def shop(platform: Platform, dsn: DSN) -> Workshop:
+async def shop(platform: Platform, platform_dsn: DSN) -> Workshop:
     """A queue of this test's own, on a node whose groups nobody else has counted."""
-    return await Workshop.open(replace(platform), dsn)
+    return await Workshop.open(replace(platform), platform_dsn)
 
 
 @pytest.fixture
@@ -295,7 +294,7 @@ async def test_starts_of_a_group_keep_the_limit_of_their_window(shop: Workshop, 
 
 
 async def test_the_tasks_of_a_busy_worker_cost_few_statements(
-    shop: Workshop, hand: Hand, dsn: DSN, mysql: MySQLServer
+    shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer
 ) -> None:
     """It ends four tasks, starts four and gets four, all in one transaction."""
     running = await claimed(shop, hand, 4)
@@ -306,28 +305,28 @@ async def test_the_tasks_of_a_busy_worker_cost_few_statements(
     counted: Counter[str] = Counter()
     for _ in range(2):  # the first round opens connections
         known = await hand.look()
-        before = statements(mysql.admin, dsn.user)
+        before = await statement_counts(mysql, platform_dsn)
         asked = [*(hand.finish(one) for one in running), *(hand.start(one) for one in leased)]
         *_, given = await together([*asked, hand.ask_in_group(known)])
-        counted = statements(mysql.admin, dsn.user) - before
+        counted = await statement_counts(mysql, platform_dsn) - before
         running, leased = leased, [one.attempt for one in given.assignments[:4]]
     assert counted["commit"] == 1
     assert counted.total() <= 11, counted
 
 
 async def test_a_task_in_a_group_of_eight_costs_few_statements(
-    shop: Workshop, hand: Hand, dsn: DSN, mysql: MySQLServer
+    shop: Workshop, hand: Hand, platform_dsn: DSN, mysql: MySQLServer
 ) -> None:
     """What MySQL counts from submission to the last confirmed end: `make bench BENCH=statements` measures the same."""
 
     async def work() -> Counter[str]:
-        before = statements(mysql.admin, dsn.user)
+        before = await statement_counts(mysql, platform_dsn)
         await together(shop.submit() for _ in range(MANY))
         attempts = [one.attempt for one in await hand.claim()]
         await together(hand.start(one) for one in attempts)
         await together(hand.finish(one) for one in attempts)
         assert len(attempts) == MANY
-        return statements(mysql.admin, dsn.user) - before
+        return await statement_counts(mysql, platform_dsn) - before
 
     await work()  # opens connections
     used = await work()

@@ -13,6 +13,7 @@ from orbit.protocol.errors import ApiError
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import CommandResult, Outcome
 from orbit.server.services.tasks import cancel
+from tests.support.platform.reviews import AGAIN_LATER
 from tests.support.platform.workshop import Hand, Workshop
 
 if TYPE_CHECKING:
@@ -107,16 +108,18 @@ async def written(shop: Workshop, task_id: str) -> object:
     return tuple(task[name] for name in kept), attempts, events, receipts, evidence
 
 
-async def run(platform: Platform, dsn: DSN, steps: list[Step], *, together: bool) -> tuple[list[object], list[object]]:
+async def run(
+    platform: Platform, platform_dsn: DSN, steps: list[Step], *, together: bool
+) -> tuple[list[object], list[object]]:
     """Play the script in a workshop of its own; the answers and the tables, in the script's order.
 
     The same worker and another one also claim the next tasks. Their capacities and priorities decide which.
     """
-    shop = await Workshop.open(platform, dsn)
+    shop = await Workshop.open(platform, platform_dsn)
     hand = await shop.hire(capacity=COMMANDS)
     attempts: list[Attempt] = []
     for step in steps:
-        await shop.submit(retry={"max_attempts": 3})
+        await shop.submit(retry=AGAIN_LATER)
         attempts.append(await hand.take())
         await lead_to(shop, hand, attempts[-1], step.past)
     other = await shop.hire(capacity=3)
@@ -140,12 +143,14 @@ async def run(platform: Platform, dsn: DSN, steps: list[Step], *, together: bool
     return [*(told(one) for one in answers), *given], tables
 
 
-@pytest.mark.parametrize("seed", range(6))
-async def test_a_group_says_and_writes_what_each_command_would_alone(platform: Platform, dsn: DSN, seed: int) -> None:
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
+async def test_a_group_says_and_writes_what_each_command_would_alone(
+    platform: Platform, platform_dsn: DSN, seed: int
+) -> None:
     steps = script(seed)
-    alone = await run(platform, dsn, steps, together=False)
+    alone = await run(platform, platform_dsn, steps, together=False)
     grouped = platform.commits.tally.grouped
-    together = await run(platform, dsn, steps, together=True)
+    together = await run(platform, platform_dsn, steps, together=True)
     assert platform.commits.tally.grouped > grouped
     for step, one, other in zip((*steps, "first worker", "second worker"), alone[0], together[0], strict=True):
         assert one == other, step

@@ -318,11 +318,11 @@ def assert_follows(before: dict[str, Any] | None, after: dict[str, Any]) -> None
 
 
 @pytest.mark.long
-def test_what_must_hold_holds_whatever_happens(dsn: DSN) -> None:
+def test_what_must_hold_holds_whatever_happens(platform_dsn: DSN) -> None:
     met.clear()
 
     class OnThisPlatform(Machine):
-        database = dsn
+        database = platform_dsn
 
     run_state_machine_as_test(
         OnThisPlatform,

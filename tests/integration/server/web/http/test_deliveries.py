@@ -9,9 +9,11 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
-from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.database import admin
+from tests.support.platform.deliveries import end_leases
 from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
-from tests.support.wire.events_client import DEADLINE_S, EventsClient, event_of
+from tests.support.processes.waiting import eventually
+from tests.support.wire.events_client import EventsClient, event_of
 
 if TYPE_CHECKING:
     import httpx
@@ -41,7 +43,7 @@ async def subscribed(api: Api, events: int, **given: Any) -> str:
 async def test_a_failing_handler_expires_a_delivery_the_next_is_withheld_and_a_grant_lets_it_through(
     platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
-    limits = Limits(delivery_lease_s=1, node_poll_s=0.05)
+    limits = Limits(node_poll_s=0.05)
     async with running_node(platform_dsn, limits=limits) as node, Api(node.base_url, credentials) as api:
         subscription = await subscribed(api, 2, window=1, attempt_budget=2)
         async with EventsClient.open(node.base_url, credentials["token"], subscription) as consumer:
@@ -50,9 +52,10 @@ async def test_a_failing_handler_expires_a_delivery_the_next_is_withheld_and_a_g
                 failing = await consumer.delivery()
                 assert failing.attempt == attempt
                 await consumer.release(failing.proof, started=True)
-            async with asyncio.timeout(DEADLINE_S):
-                while (await listed(api, subscription))["deliveries"][0]["state"] != "EXPIRED":
-                    await asyncio.sleep(0.02)
+                await end_leases(platform_dsn, subscription)
+            await eventually(
+                lambda: listed(api, subscription), lambda page: page["deliveries"][0]["state"] == "EXPIRED"
+            )
 
             expired, withheld = (await listed(api, subscription))["deliveries"]
             assert (expired["delivery_id"], expired["attempts"]) == (failing.proof.delivery_id, 2)
@@ -160,8 +163,9 @@ async def test_only_an_expired_delivery_can_be_discarded_and_then_another_one_is
     url = f"/v1/deliveries/{first['delivery_id']}/discard"
 
     early = await api.http.post(url)
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("UPDATE deliveries SET state = 'EXPIRED' WHERE delivery_id = %s", (first["delivery_id"],))
+    await admin.sql(
+        platform_dsn, "UPDATE deliveries SET state = 'EXPIRED' WHERE delivery_id = %s", first["delivery_id"]
+    )
     async with EventsClient.open(node.base_url, credentials["token"], subscription) as consumer:
         await consumer.capacity(1)
         discarded = [await api.http.post(url) for _ in range(2)]
@@ -170,9 +174,8 @@ async def test_only_an_expired_delivery_can_be_discarded_and_then_another_one_is
     assert (early.status_code, early.json()["code"]) == (409, "STATE_CONFLICT")
     assert [(answer.status_code, answer.json()["state"]) for answer in discarded] == [(200, "DISCARDED")] * 2
     assert following.proof.delivery_id == second["delivery_id"]
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("SELECT action FROM audit WHERE object_id = %s", (first["delivery_id"],))
-        assert list(cursor.fetchall()) == [("deliveries.discard",)]
+    noted = await admin.sql(platform_dsn, "SELECT action FROM audit WHERE object_id = %s", first["delivery_id"])
+    assert noted == [("deliveries.discard",)]
 
 
 async def test_what_belongs_to_others_or_nobody_does_not_exist(node: Node, api: Api, platform_dsn: DSN) -> None:

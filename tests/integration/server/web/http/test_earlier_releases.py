@@ -8,8 +8,8 @@ import msgspec
 
 from orbit.protocol.http.tasks import CreateSubscription, EventType, SubmitTask
 from orbit.protocol.json.values import new_id
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.decide import submission, subscription
+from tests.support.database import admin
 
 
 def released_digest(task):
@@ -45,10 +45,9 @@ async def test_a_subscription_is_repeated_under_every_default(api):
 async def test_a_timeout_below_the_minimum_is_only_accepted_in_a_repeat(api, platform_dsn):
     key, task = new_id(), api.task(task_timeout_ms=400, payload={})
     assert (await api.submit(key)).status_code < 300
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute(
-            "UPDATE operations SET content_sha256 = %s WHERE operation_key = %s", (released_digest(task), key)
-        )
+    await admin.sql(
+        platform_dsn, "UPDATE operations SET content_sha256 = %s WHERE operation_key = %s", released_digest(task), key
+    )
     assert (await api.submit(key, **task)).status_code == 200
     assert (await api.submit(**task)).status_code == 400
     again, new = await api.submit_many((key, task), (new_id(), task))
@@ -59,8 +58,7 @@ async def test_a_timeout_below_the_minimum_is_only_accepted_in_a_repeat(api, pla
 async def test_the_first_sdk_is_not_shown_discarded_deliveries(node, api, credentials, platform_dsn):
     made = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
     await api.submit()
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("UPDATE deliveries SET state = 'DISCARDED' WHERE subscription_id = %s", (made,))
+    await admin.sql(platform_dsn, "UPDATE deliveries SET state = 'DISCARDED' WHERE subscription_id = %s", made)
     await api.submit()
     accept = {"Accept": "application/json", "Accept-Encoding": "identity"}
     token, agent = {"Authorization": f"Bearer {credentials['token']}"}, {"User-Agent": "orbit-sdk"}

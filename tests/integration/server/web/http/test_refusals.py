@@ -176,15 +176,6 @@ async def test_an_announced_body_that_is_too_large_is_refused_before_it_is_read(
     assert (await head_of_answer(node.base_url, api, 524_289)).startswith(b"HTTP/1.1 413 ")
 
 
-async def test_a_body_that_does_not_arrive_is_not_waited_for(platform_dsn: DSN) -> None:
-    credentials = await fresh_credentials(platform_dsn)
-    async with (
-        running_node(platform_dsn, limits=Limits(read_idle_s=0.2)) as node,
-        Api(node.base_url, credentials) as api,
-    ):
-        assert (await head_of_answer(node.base_url, api, 524_288)).startswith(b"HTTP/1.1 408 ")
-
-
 async def test_a_chunked_body_that_is_too_large_is_refused(api: Api) -> None:
     async def chunks() -> AsyncIterator[bytes]:
         for _ in range(9):

@@ -10,7 +10,9 @@ import pytest
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.server.services.credentials import revoke
+from orbit.server.services.tasks import read
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
+from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -29,9 +31,7 @@ async def waiting(api: Api, task_id: str, wait_s: int = 20) -> dict[str, Any]:
 
 async def watched(node: Node, task_id: str) -> None:
     """Wait until a request waits for this task."""
-    async with asyncio.timeout(WAIT_S):
-        while f"task:{task_id}" not in node.platform.wake._watches:
-            await asyncio.sleep(0.01)
+    await until(lambda: f"task:{task_id}" in node.platform.wake._watches)
 
 
 async def test_the_answer_comes_at_once_when_this_node_ends_the_task(
@@ -103,7 +103,17 @@ async def test_nobody_waits_for_a_task_of_others(node: Node, api: Api, platform_
 
 
 @pytest.mark.parametrize("ends", [True, False], ids=["the task ends", "the task goes on"])
-async def test_a_token_that_is_revoked_during_the_wait_gets_401(platform_dsn: DSN, *, ends: bool) -> None:
+async def test_a_token_that_is_revoked_during_the_wait_gets_401(
+    platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch, *, ends: bool
+) -> None:
+    looked, get_outline = asyncio.Event(), read.get_outline
+
+    async def noting(*given: Any) -> Any:
+        outline = await get_outline(*given)
+        looked.set()
+        return outline
+
+    monkeypatch.setattr(read, "get_outline", noting)
     names = {"application": new_id(), "namespace": new_id()}
     kept, lost = [await fresh_credentials(platform_dsn, **names) for _ in range(2)]
     async with (
@@ -113,7 +123,7 @@ async def test_a_token_that_is_revoked_during_the_wait_gets_401(platform_dsn: DS
     ):
         task_id = (await owner.submit()).json()["task"]["task_id"]
         reading = asyncio.create_task(api.http.get(f"/v1/tasks/{task_id}?wait_s=20"))
-        await watched(node, task_id)
+        await until(looked.is_set)
         await node.platform.pool.run(lambda tx: revoke(tx, lost["credential_id"]), budget_s=WAIT_S)
         if ends:
             (await owner.cancel(task_id)).raise_for_status()

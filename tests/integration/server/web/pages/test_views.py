@@ -25,7 +25,7 @@ from orbit.server.web.pages import views
 from orbit.server.web.pages.views import page as serve
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
-from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.platform.nodes import Api, fresh_credentials, refusing_database
 from tests.support.receiver.process import cancelled_task, subscribe
 
 if TYPE_CHECKING:
@@ -85,6 +85,7 @@ async def reviewed_task(api: Api, dsn: DSN, **given: Any) -> str:
     return task_id
 
 
+@pytest.mark.long
 async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> None:
     """The images in docs/operations.md show a queue with a task that needs a review, and this task."""
     shop = await fresh_credentials(
@@ -111,6 +112,7 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         await browser.keep("task-page")
 
 
+@pytest.mark.long
 async def test_a_queue_leads_to_all_its_schedules(
     node: Node, platform_dsn: DSN, credentials: dict[str, Any], chromium: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -145,6 +147,7 @@ async def test_a_queue_leads_to_all_its_schedules(
         await client.delete_schedule("nightly")
 
 
+@pytest.mark.long
 async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
     node: Node, platform_dsn: DSN, api: Api, chromium: Browser
 ) -> None:
@@ -202,6 +205,7 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
     assert sorted(found) == sorted(submitted)
 
 
+@pytest.mark.long
 async def test_it_works_on_a_phone_without_scripts(node: Node, platform_dsn: DSN, api: Api, chromium: Browser) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -218,19 +222,20 @@ async def test_it_works_on_a_phone_without_scripts(node: Node, platform_dsn: DSN
         await browser.page.get_by_role("heading", name=f"Task {task_id}").wait_for()
 
 
+@pytest.mark.long
 async def test_an_outage_of_the_database_is_explained(node: Node, chromium: Browser) -> None:
-    nowhere = DSN.parse("mysql://u:hunter22@127.0.0.1:1/none", source="test")
-    pool = LanePool(nowhere, 1, name="test")
-    platform = replace(node.platform, pool=pool)
-    monitor = Monitor(platform, node.app.state.sweeper)
-    access = Access(Address("127.0.0.1", 0), None)
-    async with serve(access, nowhere, platform, monitor.depths) as bound, watched(chromium) as browser:
-        for path in ("", f"find?id={new_id()}"):
-            await browser.open(f"http://{bound}/{path}")
-            assert "The database does not answer" in await browser.text()
-            assert "hunter22" not in await browser.page.content()
-    await monitor.close()
-    await pool.close()
+    with refusing_database("hunter22") as nowhere:
+        pool = LanePool(nowhere, 1, name="test")
+        platform = replace(node.platform, pool=pool)
+        monitor = Monitor(platform, node.app.state.sweeper)
+        access = Access(Address("127.0.0.1", 0), None)
+        async with serve(access, nowhere, platform, monitor.depths) as bound, watched(chromium) as browser:
+            for path in ("", f"find?id={new_id()}"):
+                await browser.open(f"http://{bound}/{path}")
+                assert "The database does not answer" in await browser.text()
+                assert "hunter22" not in await browser.page.content()
+        await monitor.close()
+        await pool.close()
 
 
 STATEMENTS = {name: one for name, one in vars(browse).items() if isinstance(one, Statement)}
@@ -248,6 +253,7 @@ async def test_no_question_reads_a_whole_table(platform_dsn: DSN, name: str) -> 
     ), plan
 
 
+@pytest.mark.long
 async def test_controls_of_direction_reverse_nothing(
     node: Node, platform_dsn: DSN, api: Api, chromium: Browser
 ) -> None:

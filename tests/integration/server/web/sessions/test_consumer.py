@@ -16,11 +16,14 @@ from orbit.protocol.events.frames import Ack, Capacity, Hello, Proof
 from orbit.protocol.json.values import Secret, format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Requested
-from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.services.access import authenticate
 from orbit.server.web.sessions.consumer import Consumer
-from tests.support.platform.nodes import Api, Node, fresh_credentials, running_node
+from tests.support.database import admin
+from tests.support.platform.deliveries import end_leases
+from tests.support.platform.nodes import Api, Node, fresh_credentials, patient_node, running_node
 from tests.support.platform.rows import sql, waiting_for_lock
+from tests.support.suspension import suspend
+from tests.support.timeouts import time_out
 from tests.support.wire.bad_frames import BAD_FRAMES, in_parts_with_a_ping
 from tests.support.wire.events_client import DEADLINE_S, EventsClient, Refusal, event_of, socket
 
@@ -70,7 +73,7 @@ async def scene_on(node: Node, credentials: dict[str, Any], api: Api, **given: A
 @pytest.fixture(scope="module")
 async def node(platform_dsn: DSN) -> AsyncIterator[Node]:
     """A node that hardly ever looks by itself: what happens in time happens because somebody was woken."""
-    async with running_node(platform_dsn, limits=Limits(node_poll_s=60)) as running:
+    async with patient_node(platform_dsn, node_poll_s=60) as running:
         yield running
 
 
@@ -229,10 +232,10 @@ async def test_what_one_consumer_releases_another_one_gets(scene: Scene) -> None
 
 
 async def test_a_delivery_whose_lease_ran_out_frees_its_slot_and_comes_again(
-    platform_dsn: DSN, credentials: dict[str, Any]
+    platform_dsn: DSN, credentials: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with (
-        running_node(platform_dsn, limits=Limits(delivery_lease_s=1)) as node,
+        running_node(platform_dsn, limits=Limits(heartbeat_s=3_600, node_poll_s=0.05)) as node,
         Api(node.base_url, credentials) as api,
     ):
         scene = await scene_on(node, credentials, api)
@@ -240,6 +243,9 @@ async def test_a_delivery_whose_lease_ran_out_frees_its_slot_and_comes_again(
         async with scene.consumer() as consumer:
             await consumer.capacity(1)
             first = await consumer.delivery()
+            # The lease ends by the node's clock and by that of the database.
+            suspend(monkeypatch, Limits().delivery_lease_s)
+            await end_leases(platform_dsn, scene.subscription_id)
             second = await consumer.delivery()
 
             assert second.proof.delivery_id == first.proof.delivery_id
@@ -477,21 +483,23 @@ async def test_an_event_committed_at_one_node_reaches_a_consumer_of_another(scen
 
 
 @pytest.fixture
-async def hasty(platform_dsn: DSN, credentials: dict[str, Any]) -> AsyncIterator[Scene]:
-    """A scene on a node with little patience."""
-    limits = Limits(handshake_s=0.2, read_idle_s=0.3, control_s=0.5)
+async def timed(platform_dsn: DSN, credentials: dict[str, Any]) -> AsyncIterator[Scene]:
+    """A scene on a node whose time limits for silent peers only the test ends."""
+    limits = Limits(handshake_s=111, read_idle_s=222)
     async with running_node(platform_dsn, limits=limits) as node, Api(node.base_url, credentials) as api:
         yield await scene_on(node, credentials, api)
 
 
-async def test_a_peer_that_never_says_hello_is_closed_with_1008(hasty: Scene) -> None:
-    async with socket(hasty.node.base_url, hasty.token) as connection:
+async def test_a_peer_that_never_says_hello_is_closed_with_1008(timed: Scene) -> None:
+    async with socket(timed.node.base_url, timed.token) as connection:
+        await time_out(timed.node.platform.limits.handshake_s)
         assert await ending(connection) == ([], 1008)
 
 
-async def test_a_peer_that_says_nothing_any_more_is_closed_with_1008(hasty: Scene) -> None:
-    async with hasty.consumer() as consumer:
+async def test_a_peer_that_says_nothing_any_more_is_closed_with_1008(timed: Scene) -> None:
+    async with timed.consumer() as consumer:
         await consumer.capacity(1)
+        await time_out(timed.node.platform.limits.read_idle_s)
 
         assert await consumer.closed() == 1008
 
@@ -532,11 +540,11 @@ async def test_deliveries_of_a_lost_connection_stay_leased_and_their_proof_holds
 
 async def test_deliveries_that_were_lost_twice_follow_each_other_without_a_poll(scene, platform_dsn):
     tasks = await scene.submit(4)
-    with admin_cursor(platform_dsn) as cursor:
-        cursor.execute(
-            "UPDATE deliveries SET attempts = 2, epoch = 2, lease_until = created_at WHERE subscription_id = %s",
-            (scene.subscription_id,),
-        )
+    await admin.sql(
+        platform_dsn,
+        "UPDATE deliveries SET attempts = 2, epoch = 2, lease_until = created_at WHERE subscription_id = %s",
+        scene.subscription_id,
+    )
     async with scene.consumer() as consumer:
         await consumer.capacity(4)
         for task in tasks:

@@ -18,6 +18,7 @@ from tests.support.platform.nodes import Api, Node, running_node
 from tests.support.platform.rows import rows
 from tests.support.processes.waiting import until
 from tests.support.suspension import suspend
+from tests.support.timeouts import time_out
 from tests.support.wire.events_client import Closed, EventsClient, Refusal, event_of, socket
 
 if TYPE_CHECKING:
@@ -36,6 +37,12 @@ async def node_with(dsn: DSN, credentials: dict[str, Any], limits: Limits) -> As
         yield node, api, made.json()["subscription_id"]
 
 
+@pytest.fixture
+async def subscription(api: Api) -> str:
+    """A subscription to task.submitted at the node of this file."""
+    return (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
+
+
 async def change(node: Node, text: str) -> None:
     await node.platform.pool.run(lambda tx: tx.execute(Statement(text)), budget_s=10)
 
@@ -50,9 +57,8 @@ async def say(connection: ClientConnection, name: str, body: dict[str, Any], ses
 async def test_a_consumer_that_does_not_read_is_given_up_and_holds_nothing_of_the_node(
     platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
-    async with node_with(platform_dsn, credentials, Limits(control_s=0.5)) as (node, api, subscription):
-        for _ in range(64):
-            await api.submit()
+    async with node_with(platform_dsn, credentials, Limits(control_s=111)) as (node, api, subscription):
+        await api.submit_many(*((new_id(), api.task()) for _ in range(64)))
         large = f"CONCAT('{{\"filler\":\"', REPEAT('a', {480 * 1024}), '\"}}')"
         await change(node, f"UPDATE events SET event = {large} WHERE queue_id = '{credentials['queue_id']}'")
         async with socket(node.base_url, credentials["token"]) as connection:
@@ -62,6 +68,7 @@ async def test_a_consumer_that_does_not_read_is_given_up_and_holds_nothing_of_th
             await say(connection, "consumer.capacity", {"sequence": "1", "capacity": 64}, session_id)
 
             # Nobody receives any more: 30 MiB do not fit into all the buffers on the way.
+            await time_out(node.platform.limits.control_s)
             await until(lambda: not any(subscription in key for key in node.platform.wake._watches))
             connection.transport.abort()
 
@@ -202,35 +209,33 @@ async def test_a_delivery_that_no_frame_can_hold_spends_its_attempts_and_lets_it
     ids=["comma", "twice", "surrogate", "deep", "large", "number"],
 )
 async def test_an_event_that_was_broken_by_hand_spends_its_attempts_and_lets_its_neighbours_pass(
-    platform_dsn: DSN, credentials: dict[str, Any], text: str, reason: str
+    node: Node, api: Api, subscription: str, credentials: dict[str, Any], text: str, reason: str
 ) -> None:
-    async with node_with(platform_dsn, credentials, Limits()) as (node, api, subscription):
-        one, broken, other = [(await api.submit()).json()["task"]["task_id"] for _ in range(3)]
-        await rows(node, "UPDATE events SET event = :text WHERE task_id = :task_id", text=text, task_id=broken)
-        with capture_logs() as logs:
-            async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
-                await client.capacity(3)
-                passed = [event_of(await client.delivery())["task_id"] for _ in range(2)]
-                # The connection is as good as before.
-                await client.capacity(3)
+    one, broken, other = [(await api.submit()).json()["task"]["task_id"] for _ in range(3)]
+    await rows(node, "UPDATE events SET event = :text WHERE task_id = :task_id", text=text, task_id=broken)
+    with capture_logs() as logs:
+        async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
+            await client.capacity(3)
+            passed = [event_of(await client.delivery())["task_id"] for _ in range(2)]
+            # The connection is as good as before.
+            await client.capacity(3)
 
-        assert passed == [one, other]
-        assert [line["reason"] for line in logs if line["event"] == "delivery cannot be sent"] == [reason]
-        page = (await api.http.get(f"/v1/subscriptions/{subscription}/deliveries")).json()
-        assert [(row["state"], row["attempts"]) for row in page["deliveries"]] == [("LEASED", 1)] * 3
+    assert passed == [one, other]
+    assert [line["reason"] for line in logs if line["event"] == "delivery cannot be sent"] == [reason]
+    page = (await api.http.get(f"/v1/subscriptions/{subscription}/deliveries")).json()
+    assert [(row["state"], row["attempts"]) for row in page["deliveries"]] == [("LEASED", 1)] * 3
 
 
 async def test_an_event_as_deep_as_a_frame_can_hold_is_delivered(
-    platform_dsn: DSN, credentials: dict[str, Any]
+    node: Node, api: Api, subscription: str, credentials: dict[str, Any]
 ) -> None:
-    async with node_with(platform_dsn, credentials, Limits()) as (node, api, subscription):
-        task = (await api.submit()).json()["task"]["task_id"]
-        deepest = '{"deep":' + "[" * 29 + "]" * 29 + ","
-        await change(node, f"UPDATE events SET event = CONCAT('{deepest}', SUBSTR(event, 2)) WHERE task_id = '{task}'")
-        async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
-            await client.capacity(1)
+    task = (await api.submit()).json()["task"]["task_id"]
+    deepest = '{"deep":' + "[" * 29 + "]" * 29 + ","
+    await change(node, f"UPDATE events SET event = CONCAT('{deepest}', SUBSTR(event, 2)) WHERE task_id = '{task}'")
+    async with EventsClient.open(node.base_url, credentials["token"], subscription) as client:
+        await client.capacity(1)
 
-            assert "deep" in event_of(await client.delivery())
+        assert "deep" in event_of(await client.delivery())
 
 
 async def test_a_draining_node_leases_nothing_more_and_still_takes_acknowledgements(

@@ -1,38 +1,38 @@
-"""The one idle time that nobody shortened: each end gives up a link that is silent for the protocol's minute."""
+"""With the usual limits, each end gives up a link that is silent for the protocol's minute."""
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Any
-
-import pytest
 
 from orbit.protocol.limits import Limits
 from orbit.sdk import WorkerDisconnected
-from tests.support.sdk.working import at_work
+from tests.support.sdk.working import at_work, ended
+from tests.support.suspension import suspend
+from tests.support.timeouts import time_out
 from tests.support.wire.worker_client import WorkerClient, registration
 
 if TYPE_CHECKING:
+    import pytest
+
     from tests.support.platform.nodes import Api, Node
 
-pytestmark = pytest.mark.long
 
-DEADLINE_S = 90.0
-
-
-async def test_a_link_that_is_silent_for_a_minute_is_given_up_by_both_ends(
+async def test_a_node_gives_up_a_silent_worker_but_not_its_work(
     api: Api, node: Node, credentials: dict[str, Any]
 ) -> None:
-    """A worker that says nothing to a node, and a platform that says nothing to the SDK, at the same time."""
-    assert Limits().read_idle_s == 60.0
+    await api.submit()
     hello = registration(api.queue_id)
-    async with (
-        WorkerClient.open(node.base_url, credentials["token"], hello, capacity=1) as worker,
-        at_work() as (_, connection),
-        asyncio.timeout(DEADLINE_S),
-    ):
-        await asyncio.gather(worker.connection.wait_closed(), connection.done())
 
-        assert (worker.connection.close_code, worker.connection.close_reason) == (1008, "idle")
-        assert isinstance(connection.error, WorkerDisconnected)
-        assert str(connection.error) == "nothing was received for too long"
+    async with WorkerClient.open(node.base_url, credentials["token"], hello, capacity=1) as worker:
+        held = (await worker.assignment()).attempt
+        await time_out(60)
+        assert (await worker.closed(), worker.connection.close_reason) == (1008, "idle")
+    async with WorkerClient.open(node.base_url, credentials["token"], hello) as worker:
+        assert (await worker.resume(held)).active
+
+
+async def test_the_sdk_gives_up_a_silent_platform(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert Limits().read_idle_s == 60
+    async with at_work() as (_, connection):
+        suspend(monkeypatch, 60)
+        assert str(await ended(connection, WorkerDisconnected)) == "nothing was received for too long"

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from structlog.testing import capture_logs
 
 from orbit.mysql.pool import LanePool
-from orbit.mysql.times import LaneTimes
 from orbit.protocol.events.frames import Capacity, Delivery, Hello
 from orbit.protocol.json.values import new_id
 from orbit.protocol.session.machine import Requested
@@ -17,9 +16,11 @@ from orbit.runtime.lease_clock import now
 from orbit.server.services.access import authenticate
 from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.web.sessions.consumer import Consumer
-from tests.support.platform.nodes import Api, Node, running_node, unswept_node
+from tests.support.platform.nodes import PATIENT, Api, Node, patient_node
 from tests.support.platform.rows import sql, waiting_for_lock
-from tests.support.processes.waiting import until
+from tests.support.processes.waiting import eventually, until
+from tests.support.suspension import suspend
+from tests.support.timeouts import time_out
 from tests.support.wire.events_client import DEADLINE_S, EventsClient, event_of, socket
 from tests.support.wire.worker_client import TEXT, WorkerClient, registration, report
 from toxiproxy import HoldCommit, MySQLProxy
@@ -27,22 +28,25 @@ from toxiproxy import HoldCommit, MySQLProxy
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+    import pytest
+
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
     from orbit.sandbox import MySQLServer
 
-SLOW_S = 0.5
+SLOW_S = 5.0
 """How long a slow consumer needs to read one frame."""
 
 
 async def until_given_back(api: Api, subscription_id: str) -> None:
     """Wait until the only delivery of a subscription is available again, without a lost attempt."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            page = (await api.http.get(f"/v1/subscriptions/{subscription_id}/deliveries")).json()
-            if [(one["state"], one["attempts"]) for one in page["deliveries"]] == [("PENDING", 0)]:
-                return
-            await asyncio.sleep(0.05)
+
+    async def states() -> list[tuple[str, int]]:
+        page = (await api.http.get(f"/v1/subscriptions/{subscription_id}/deliveries")).json()
+        return [(one["state"], one["attempts"]) for one in page["deliveries"]]
+
+    # A lease that ran out would leave its attempt spent.
+    await eventually(states, lambda found: found == [("PENDING", 0)])
 
 
 async def subscribed(api: Api, event_type: str) -> str:
@@ -78,11 +82,12 @@ async def locked(dsn: DSN, table: str, key: str, value: str) -> AsyncIterator[No
 
 
 @asynccontextmanager
-async def behind_a_proxy(dsn: DSN, *, commit_s: float = 0.5) -> AsyncIterator[tuple[MySQLProxy, Node]]:
+async def behind_a_proxy(dsn: DSN) -> AsyncIterator[tuple[MySQLProxy, Node]]:
     async with (
         MySQLProxy(*dsn.hosts[0]) as proxy,
-        unswept_node(dsn, proxy, rest_s=60, times=LaneTimes(commit_s=commit_s)) as node,
+        patient_node(dsn.with_host("127.0.0.1", proxy.port), node_rest_s=3_600) as node,
     ):
+        await node.stop_sweeping()
         yield proxy, node
 
 
@@ -90,7 +95,7 @@ async def test_a_new_task_is_not_assigned_to_a_worker_that_has_gone(
     mysql: MySQLServer, platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
     token = credentials["token"]
-    async with running_node(platform_dsn) as node, Api(node.base_url, credentials) as api, asyncio.TaskGroup() as group:
+    async with patient_node(platform_dsn) as node, Api(node.base_url, credentials) as api, asyncio.TaskGroup() as group:
         async with (
             AsyncExitStack() as lock,
             WorkerClient.open(node.base_url, token, registration(api.queue_id), capacity=1) as lost,
@@ -113,7 +118,7 @@ async def test_a_node_that_stops_releases_what_its_last_commits_have_leased(
     subscription_id = await subscribed(api, "task.succeeded")
     before = asyncio.all_tasks()
     async with AsyncExitStack() as running, AsyncExitStack() as clients:
-        proxy, node = await running.enter_async_context(behind_a_proxy(platform_dsn, commit_s=DEADLINE_S))
+        proxy, node = await running.enter_async_context(behind_a_proxy(platform_dsn))
         (forgetting,) = [one for one in asyncio.all_tasks() - before if one.get_name() == "retention"]
         await submitted(api)
         worker = await clients.enter_async_context(
@@ -142,7 +147,7 @@ async def test_a_connection_that_its_consumer_has_given_up_gets_no_more_events(
 ) -> None:
     """The node does not know yet that the connection is dead."""
     token = credentials["token"]
-    async with running_node(platform_dsn) as node, Api(node.base_url, credentials) as api, AsyncExitStack() as later:
+    async with patient_node(platform_dsn) as node, Api(node.base_url, credentials) as api, AsyncExitStack() as later:
         subscription_id = await subscribed(api, "task.cancelled")
         async with EventsClient.open(node.base_url, token, subscription_id) as dead:
             await dead.capacity(16)
@@ -171,7 +176,7 @@ async def test_a_connection_that_its_consumer_has_given_up_gets_no_more_events(
 
 
 async def test_a_delivery_that_waited_in_the_node_promises_only_the_rest_of_its_lease(
-    node: Node, credentials: dict[str, Any], api: Api
+    node: Node, credentials: dict[str, Any], api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     subscription_id = await subscribed(api, "task.submitted")
     for _ in range(2):
@@ -182,7 +187,7 @@ async def test_a_delivery_that_waited_in_the_node_promises_only_the_rest_of_its_
 
     async def push(_: str, one: Delivery) -> None:
         pushed.append((now(), one))
-        await asyncio.sleep(SLOW_S)
+        suspend(monkeypatch, SLOW_S)
 
     async def reply(_: object) -> None:
         """Nobody reads the answer."""
@@ -211,6 +216,7 @@ async def test_what_is_leased_as_it_is_created_is_released_after_a_late_commit(
             cancelling = asyncio.create_task(slow.cancel(task_id))
             await held.wait(DEADLINE_S)
             lost.connection.transport.abort()
+        await time_out(PATIENT.commit_s)
         assert (await cancelling).status_code == 503
         await waiting_for_lock(mysql, platform_dsn, "deliveries")
         commit.set()
@@ -230,6 +236,7 @@ async def test_a_consumer_gets_what_its_claim_has_leased_with_a_late_commit(
             held = proxy.arm(HoldCommit(commit))
             await consumer.capacity(1)
             await held.wait(DEADLINE_S)
+            await time_out(PATIENT.commit_s)
             await until(lambda: any(line["event"] == "claim failed" for line in logs))
             commit.set()
             delivery = await consumer.delivery()
@@ -239,7 +246,7 @@ async def test_a_consumer_gets_what_its_claim_has_leased_with_a_late_commit(
 async def test_a_consumer_gets_events_while_another_transaction_waits_for_a_lock(
     mysql: MySQLServer, platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
-    async with running_node(platform_dsn) as node, Api(node.base_url, credentials) as api:
+    async with patient_node(platform_dsn) as node, Api(node.base_url, credentials) as api:
         subscription_id = await subscribed(api, "task.cancelled")
         stuck, free = await submitted(api), await submitted(api)
         async with EventsClient.open(node.base_url, credentials["token"], subscription_id) as consumer:
@@ -259,7 +266,7 @@ async def test_a_worker_is_not_taken_by_a_submission_that_waits_for_a_lock(
 ) -> None:
     """A taken session confirms no capacity until the transaction is over."""
     async with (
-        running_node(platform_dsn) as node,
+        patient_node(platform_dsn) as node,
         Api(node.base_url, credentials) as api,
         WorkerClient.open(node.base_url, credentials["token"], registration(api.queue_id), capacity=1) as worker,
     ):

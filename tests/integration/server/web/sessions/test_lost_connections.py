@@ -40,6 +40,8 @@ async def test_what_was_not_sent_does_not_stay_leased(platform_dsn: DSN, monkeyp
         made = await api.subscribe(event_types=["task.submitted"], window=1000)
         subscription_id = made.json()["subscription_id"]
 
+        all_served = asyncio.Barrier(CONSUMERS)
+
         async def submit() -> None:
             for _ in range(10):
                 await api.submit_many(*((new_id(), api.task()) for _ in range(200)))
@@ -50,6 +52,7 @@ async def test_what_was_not_sent_does_not_stay_leased(platform_dsn: DSN, monkeyp
                     asking = asyncio.create_task(consumer.capacity(16))
                     if number == 0:
                         await consumer.delivery()
+                        await all_served.wait()  # the leases of lost connections would fill the window
                     else:
                         await asyncio.sleep(draw.uniform(0, 0.03))  # to break at another moment each time
                     consumer.connection.transport.abort()

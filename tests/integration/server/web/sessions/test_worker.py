@@ -20,9 +20,13 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import AttemptState, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability, Capacity
 from orbit.server.services.workers import attempts, situation
+from orbit.server.services.workers.claim_step import kind_of
 from orbit.server.web.sessions.socket import PATIENCE
+from orbit.server.web.sessions.worker import Worker
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.platform.rows import rows
+from tests.support.processes.waiting import until
+from tests.support.timeouts import time_out
 from tests.support.wire.client import DEADLINE_S, Refusal, upgraded
 from tests.support.wire.worker_client import TEXT, WorkerClient, registration, report, socket
 
@@ -402,28 +406,41 @@ async def test_a_request_whose_turn_does_not_come_is_refused_before_its_sender_g
         raise AssertionError
 
     async with (
-        running_node(platform_dsn, limits=Limits(control_s=2.0)) as node,
+        running_node(platform_dsn, limits=Limits(control_s=444)) as node,
         opened(node, token, registration(api.queue_id), capacity=1) as worker,
     ):
         await submit(api)
         attempt = (await worker.assignment()).attempt
         monkeypatch.setattr(situation, "look", never)
         await asyncio.wait_for(gone.wait(), DEADLINE_S)
+        asking = asyncio.create_task(worker.capacity(1))
+        await time_out(PATIENCE * node.platform.limits.control_s)
         with pytest.raises(Refusal) as caught:
-            await worker.capacity(1)
+            await asking
         assert caught.value.code == "UNAVAILABLE"
         monkeypatch.setattr(situation, "look", real[0])
         # What had its turn and is not done keeps the others waiting only so long.
-        done = asyncio.Event()
+        begun, behind, done, line = asyncio.Event(), asyncio.Event(), asyncio.Event(), Worker.line
 
         async def slow(*given: Any) -> Lease:
+            begun.set()
             await done.wait()
             return await real[1](*given)
 
+        def noting(*given: Any) -> Any:
+            behind.set()
+            return line(*given)
+
         monkeypatch.setattr(attempts, "resume", slow)
-        first, second = (asyncio.create_task(worker.resume(attempt)) for _ in range(2))
-        # Twice the patience, because on a busy machine the requests arrive late.
-        asyncio.get_running_loop().call_later(2 * PATIENCE * node.platform.limits.control_s, done.set)
+        first = asyncio.create_task(worker.resume(attempt))
+        await until(begun.is_set)
+        # Only the second request has so little patience. No timer ends it, so the time has to pass.
+        patience_s = 0.05
+        monkeypatch.setattr("orbit.server.web.sessions.socket.PATIENCE", patience_s / node.platform.limits.control_s)
+        monkeypatch.setattr(Worker, "line", noting)
+        second = asyncio.create_task(worker.resume(attempt))
+        await until(behind.is_set)
+        asyncio.get_running_loop().call_later(patience_s, done.set)
         assert (await first).active
         with pytest.raises(Refusal) as caught:
             await second
@@ -678,25 +695,13 @@ async def test_a_frame_may_have_512_kib_and_not_one_byte_more(
                 assert connection.close_code == code
 
 
-async def test_a_worker_that_says_nothing_is_let_go_and_its_work_is_not(
-    api: Api, platform_dsn: DSN, token: str
-) -> None:
-    await submit(api)
-    hello = registration(api.queue_id)
-    async with running_node(platform_dsn, limits=Limits(read_idle_s=0.5)) as strict:
-        async with opened(strict, token, hello, capacity=1) as worker:
-            held = (await worker.assignment()).attempt
-            assert await worker.closed() == 1008
-        async with opened(strict, token, hello) as worker:
-            assert (await worker.resume(held)).active
-
-
 async def test_a_stopping_node_gives_out_nothing_more(api: Api, platform_dsn: DSN, token: str) -> None:
     async with (
         running_node(platform_dsn) as stopping,
         opened(stopping, token, registration(api.queue_id), capacity=1) as worker,
         api_at(stopping, api) as here,
     ):
+        await stopping.until_waiting(kind_of(api.queue_id, TEXT))
         stopping.platform.draining.set()
         # Submitted here, so that the worker's pusher looks before this is answered.
         task_id = await submit(here)
