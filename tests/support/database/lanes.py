@@ -11,7 +11,7 @@ import pytest
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
+from orbit.mysql.times import LaneTimes
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.timeouts import timing_out
@@ -144,11 +144,6 @@ async def closing(one: Closable) -> AsyncIterator[Closable]:
         yield one
     finally:
         await one.close()
-
-
-def be_patient(lane: Lane) -> None:
-    """Give a lane its usual deadlines again, because the steps after the fault may be slow on a busy machine."""
-    lane._times = lane._dialer._times = DEFAULT_TIMES
 
 
 def stuck(seconds: float) -> AbstractAsyncContextManager[None]:
