@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pymysql
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
@@ -18,6 +19,7 @@ from receiver.binding import bind
 from receiver.install import init
 from receiver.settings import load_consume
 from tests.support.database import admin
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.bench import PATIENT
 from tests.support.receiver.business import TABLE, on_result
 from tests.support.receiver.process import (
@@ -157,9 +159,10 @@ async def test_a_running_receiver_pauses_while_it_reaches_another_database(varia
 async def test_without_the_table_it_consumes_and_says_so_once(variables, receiver, api):
     await receiver.sql("DROP TABLE receiver_state")
     await cancelled_task(api)
-    async with ReceiverProcess("consume", variables=variables) as process:
-        await process.logged(outcome("applied"))
-    assert sum(map(message("no binding"), process.log)) == 1
+    with capture_logs() as lines:
+        async with Receiver(variables=variables):
+            await eventually(receiver.inbox)
+    assert [line["event"] for line in lines].count("no binding") == 1
 
 
 async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_handler(variables, monkeypatch):
@@ -167,9 +170,9 @@ async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_han
         raise not_found("route")
 
     monkeypatch.setattr(subscriptions, "bind", unknown)
-    async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
-        await process.logged(message("consuming"))
-    assert sum(map(message("no binding"), process.log)) == 1
+    with capture_logs() as lines:
+        await start(variables | HANDLER)
+    assert [line["event"] for line in lines].count("no binding") == 1
     with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
         await start(variables)
 
@@ -195,7 +198,7 @@ async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(ran, v
     await receiver.sql(TABLE)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     await cancelled_task(api)
-    async with ReceiverProcess("consume", variables=variables | NAME | HANDLER):
+    async with Receiver(variables=variables | NAME | HANDLER):
         await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
     renamed = await ran("bind", "replay --missing", variables=variables | HANDLER | {"RECEIVER_NAME": "store"})
     assert [answer.code for answer in renamed] == [0, 0]

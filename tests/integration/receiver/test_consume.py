@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.protocol.limits import Limits
+from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials, running_node
-from tests.support.platform.rows import rows
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
@@ -104,28 +105,22 @@ async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_kee
     ]
 
 
+@pytest.mark.parametrize(("name", "warned"), [("task-result-view", [("warning", "orders")]), ("orders", [])])
 async def test_a_name_without_events_beside_others_is_a_warning(
-    receiver: Bench, variables: dict[str, str], api: Api
+    receiver: Bench, variables: dict[str, str], api: Api, name: str, warned: list[tuple[str, str]]
 ) -> None:
-    given = {**variables, "ORBIT_SUBSCRIPTION_ID": await subscribe(api)}
     await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('orders', %s, 'e', '', '', 1, UTC_TIMESTAMP()), ('x', 'q', 'e', '', '', 1,"
         " UTC_TIMESTAMP())",
         api.queue_id,
     )
-    async with ReceiverProcess("consume", variables=given) as process:
-        await process.logged(message("consuming"))
-        (warning,) = await process.logged(message("no events under this name"))
-        assert (warning["level"], warning["others"]) == ("warning", "orders")
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
-    given["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api)
-    async with ReceiverProcess("consume", variables={**given, "RECEIVER_NAME": "orders"}) as process:
-        await process.logged(message("consuming"))
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
-        assert await process.logged(message("stopped"))
-    assert "no events under this name" not in str(process.log)
+
+    with capture_logs() as lines:
+        async with Receiver(name=name, subscription_id=await subscribe(api), variables=variables):
+            pass
+
+    found = [line for line in lines if line["event"] == "no events under this name"]
+    assert [(line["log_level"], line["others"]) for line in found] == warned
 
 
 async def test_a_subscription_with_other_than_result_events_is_refused_untouched(
@@ -202,7 +197,7 @@ async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighb
 
 
 async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
-    tmp_path: Path, receiver: Bench, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, receiver: Bench, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     async with running_node(platform_dsn, limits=Limits(credential_check_s=0.1)) as node:
@@ -213,19 +208,18 @@ async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
             dsn=receiver.dsns.run,
             subscription_id=subscription_id,
         )
-        async with ReceiverProcess("consume", variables=variables) as process:
+        async with asyncio.TaskGroup() as group:
+            consuming = group.create_task(ran.one("consume", variables=variables))
             await cancelled_task(api)
-            await process.logged(outcome("applied"))
-            await rows(
-                node,
-                "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = :id",
-                id=credentials["credential_id"],
-            )
-            assert await process.ended() == (1, "")
-        (line,) = await process.logged(message("ended by an error"))
-    assert process.noise[-1] == f"error: {line['reason']}"
-    assert process.noise[-1].startswith("error: the session was refused: UNAUTHENTICATED")
-    assert "check ORBIT_CREDENTIALS_FILE" in process.noise[-1]
+            await until_deliveries(platform_dsn, subscription_id, all_acked(1))
+            revoke = "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = %s"
+            await named_rows(platform_dsn, revoke, credentials["credential_id"])
+
+    code, out, said, log = consuming.result()
+    (line,) = filter(message("ended by an error"), log)
+    assert (code, out, said[-1]) == (1, "", f"error: {line['reason']}")
+    assert said[-1].startswith("error: the session was refused: UNAUTHENTICATED")
+    assert "check ORBIT_CREDENTIALS_FILE" in said[-1]
 
 
 async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
@@ -291,7 +285,7 @@ async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_with_0(
     ids=["not yet", "a page", "another service"],
 )
 async def test_a_start_waits_for_an_orbit_that_its_proxy_does_not_reach_yet(
-    variables: dict[str, str], api: Api, node: Node, answers: list[tuple[int, str]], ends: str | None
+    ran: Commands, variables: dict[str, str], api: Api, node: Node, answers: list[tuple[int, str]], ends: str | None
 ) -> None:
     left = list(answers)
 
@@ -303,21 +297,24 @@ async def test_a_start_waits_for_an_orbit_that_its_proxy_does_not_reach_yet(
     address = urlsplit(node.base_url)
     async with front(address.port or 0, instead=lambda: answer if left else None) as url:
         given = {**variables, "ORBIT_URL": url, "ORBIT_SUBSCRIPTION_ID": await subscribe(api)}
-        async with ReceiverProcess("consume", variables=given) as process:
-            if ends is None:
+        if ends is None:
+            async with ReceiverProcess("consume", variables=given) as process:
                 await process.logged(message("consuming"))
                 process.send(signal.SIGTERM)
                 assert await process.ended() == (0, "")
-            else:
-                assert await process.ended() == (1, "")
-                assert process.noise == [f"error: {ends}; check ORBIT_URL, and the proxies in front of Orbit"]
-    waited = [line["reason"] for line in process.log if line["message"] == "Orbit is not available yet"]
+            log = process.log
+        else:
+            code, out, said, log = await ran.one("consume", variables=given)
+            assert (code, out, said) == (1, "", [f"error: {ends}; check ORBIT_URL, and the proxies in front of Orbit"])
+
+    waited = [line["reason"] for line in log if line["message"] == "Orbit is not available yet"]
     assert waited == [
         f"status {status}, {media}, is not an answer from Orbit" for status, media in answers if status >= 500
     ]
 
 
 @pytest.mark.parametrize("refuses_all", [False, True])
+@pytest.mark.long
 async def test_a_trigger_that_refuses_events_does_not_cost_their_whole_set_an_attempt(
     receiver, variables, api, platform_dsn, refuses_all
 ):

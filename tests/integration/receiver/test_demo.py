@@ -48,12 +48,10 @@ async def subscriptions(platform: DSN, queue_id: str) -> list[dict[str, Any]]:
 
 
 async def test_init_prints_its_line_once_and_fails_the_second_time(ran: Commands, receiver_dsns: ReceiverDSNs) -> None:
-    variables = {"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()}
-    answer = await ran.one("init", variables=variables)
-    assert answer[:2] == (0, INIT_LINE)
-    answer = await ran.one("init", variables=variables)
-    assert answer[:2] == (1, "")
-    assert answer.said == ["error: the table receiver_inbox already exists; run init only once for a database"]
+    first, second = await ran("init", "init", variables={"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()})
+
+    assert (first[:2], second[:2]) == ((0, INIT_LINE), (1, ""))
+    assert second.said == ["error: the table receiver_inbox already exists; run init only once for a database"]
 
 
 async def test_every_printed_field_is_what_both_databases_hold(

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from sqlalchemy import column, table
+from structlog.testing import capture_logs
 
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.runtime.settings import SettingsError
+from receiver import Receiver
 from receiver.handler import OnResult, call_handler, load_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, HandlerFailed
@@ -22,7 +24,6 @@ from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
-    message,
     outcome,
     receiver_variables,
     subscribe,
@@ -192,12 +193,11 @@ async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
     given = {**variables, "ORBIT_SUBSCRIPTION_ID": await subscribe(api), "RECEIVER_HANDLER": HANDLER}
     for engine in ("MyISAM", "InnoDB"):
         await orders.sql(f"ALTER TABLE orders ENGINE = {engine}")
-        async with ReceiverProcess("consume", variables=given) as process:
-            await process.logged(message("consuming"))
-            named = [line["tables"] for line in process.log if line["message"] == "tables without rollback"]
-            assert any(f"{orders.dsns.admin.database}.orders" in one for one in named) is (engine == "MyISAM")
-            process.send(signal.SIGTERM)
-            assert await process.ended() == (0, "")
+        with capture_logs() as lines:
+            async with Receiver(variables=given):
+                pass
+        named = [line["tables"] for line in lines if line["event"] == "tables without rollback"]
+        assert any(f"{orders.dsns.admin.database}.orders" in one for one in named) is (engine == "MyISAM")
 
 
 async def test_the_consumer_calls_it(

@@ -99,7 +99,7 @@ REFUSED = {
 FAILING = {
     "unknown table": lambda tx: tx.execute("INSERT INTO missing VALUES (1)"),
     "failed flush": failed_flush,
-    "own timeout": lambda tx: asyncio.wait_for(tx.execute("DO SLEEP(0.2)"), 0.05),
+    "own timeout": lambda tx: asyncio.wait_for(tx.execute("DO SLEEP(60)"), 0.05),
     "unfinished task": unfinished_task,
 }
 

@@ -47,6 +47,7 @@ async def nothing(tx, event):
     pass
 
 
+@pytest.mark.long
 async def test_an_order_gets_an_early_result_and_that_of_a_retry(
     ran, tmp_path, node, api, client, credentials, receiver, platform_dsn
 ):

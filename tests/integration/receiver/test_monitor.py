@@ -80,6 +80,7 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
         assert await process.ended() == (0, "")
 
 
+@pytest.mark.long
 async def test_silent_connections_keep_nobody_out(receiver: Bench, variables: dict[str, str], api: Api) -> None:
     async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
         (line,) = await process.logged(message("monitoring"))

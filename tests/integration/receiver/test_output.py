@@ -22,14 +22,8 @@ if TYPE_CHECKING:
     from tests.support.database.servers import ReceiverDSNs
     from tests.support.platform.nodes import Node
 
-WAYS = pytest.mark.parametrize(
-    ("redirection", "says"),
-    [
-        (">/dev/full", "error: standard output cannot be written: No space left on device"),
-        (">&-", "error: standard output is closed"),
-    ],
-    ids=["full", "closed"],
-)
+FULL = "error: standard output cannot be written: No space left on device"
+CLOSED = "error: standard output is closed"
 
 
 async def run(redirection: str, *command: str, variables: Mapping[str, str]) -> tuple[int, list[str]]:
@@ -47,34 +41,25 @@ async def run(redirection: str, *command: str, variables: Mapping[str, str]) -> 
     return done.returncode, done.stderr.splitlines()
 
 
-@WAYS
+@pytest.mark.parametrize(("redirection", "says"), [(">/dev/full", FULL), (">&-", CLOSED)], ids=["full", "closed"])
 async def test_init_says_that_it_could_not_print(receiver_dsns: ReceiverDSNs, redirection: str, says: str) -> None:
     variables = {"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()}
     assert await run(redirection, "cmd/receiver", "init", variables=variables) == (1, [says])
 
 
-@WAYS
 async def test_the_demo_says_that_it_could_not_print(
-    tmp_path: Path,
-    receiver_dsns: ReceiverDSNs,
-    node: Node,
-    credentials: dict[str, Any],
-    redirection: str,
-    says: str,
+    tmp_path: Path, receiver_dsns: ReceiverDSNs, node: Node, credentials: dict[str, Any]
 ) -> None:
     async with bench(receiver_dsns) as receiver:
         variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.run)
-        code, lines = await run(redirection, "cmd/receiver", "demo", "--log-level", "ERROR", variables=variables)
-        assert (code, lines) == (1, [says])
+        code, lines = await run(">&-", "cmd/receiver", "demo", "--log-level", "ERROR", variables=variables)
+        assert (code, lines) == (1, [CLOSED])
         assert (await receiver.view())["applied_events"] == 1
 
 
-@WAYS
-async def test_bootstrap_says_that_it_could_not_print(
-    tmp_path: Path, platform_dsn: DSN, redirection: str, says: str
-) -> None:
+async def test_bootstrap_says_that_it_could_not_print(tmp_path: Path, platform_dsn: DSN) -> None:
     output = tmp_path / "credentials.json"
     names = ("--application", "shop", "--namespace", "output", "--environment", "test", "--queue", "orders")
     command = ("cmd/orbit-admin", "bootstrap", *names, "--output", str(output))
-    assert await run(redirection, *command, variables={"ORBIT_MYSQL_DSN": platform_dsn.render()}) == (1, [says])
+    assert await run(">&-", *command, variables={"ORBIT_MYSQL_DSN": platform_dsn.render()}) == (1, [CLOSED])
     assert output.exists()

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import signal
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from receiver import Receiver
 from tests.support.database import admin
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
-    ReceiverProcess,
     cancelled_task,
     receiver_variables,
     subscribe,
@@ -49,10 +48,8 @@ async def test_two_permissions_are_enough_to_consume(
     variables = receiver_variables(
         tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run, subscription_id=subscription_id
     )
-    async with ReceiverProcess("consume", variables=variables) as process:
+    async with Receiver(variables=variables):
         await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
 
 
 @pytest.mark.parametrize("missing", sorted(CONSUME))

@@ -51,6 +51,7 @@ async def shell(script: str) -> asyncio.subprocess.Process:
     )
 
 
+@pytest.mark.long
 async def test_a_stranger_gets_a_running_receiver(
     tmp_path: Path, database: MySQLServer, node: Node, credentials: dict[str, Any], api: Api
 ) -> None:
@@ -102,6 +103,7 @@ def dsn(mysql):
     mysql.drop_database(shop)
 
 
+@pytest.mark.long
 async def test_the_readme_puts_a_result_into_ones_own_table_and_brings_it_back(tmp_path, node, credentials, dsn):
     blocks = re.findall(r"```\w+\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     _, handler, _, create, consume, restore, repair = blocks

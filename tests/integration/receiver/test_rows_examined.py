@@ -4,6 +4,8 @@ import asyncio
 from contextlib import asynccontextmanager, closing
 from unittest.mock import patch
 
+import pytest
+
 from orbit.mysql.statement import Statement
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.checks.reading import Reader
@@ -43,6 +45,7 @@ async def nothing(transaction, event):
     pass
 
 
+@pytest.mark.long
 async def test_the_cost_follows_the_work(receiver, variables):
     # As after a dump and its restore, for which the server writes the expression of by_task in its own way.
     (shown,) = await receiver.sql("SHOW CREATE TABLE receiver_inbox")

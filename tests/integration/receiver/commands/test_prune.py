@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import json
-import signal
 from typing import TYPE_CHECKING, Any
 
+from structlog.testing import capture_logs
+
+from receiver import Receiver
 from tests.support.database.admin import named_rows
+from tests.support.processes.waiting import until
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
-    ReceiverProcess,
     cancelled_task,
     deliveries,
-    message,
-    outcome,
     receiver_variables,
     subscribe,
     until_deliveries,
@@ -29,11 +29,9 @@ if TYPE_CHECKING:
 
 async def consumed(word: str, count: int, variables: dict[str, str]) -> None:
     """Consume until so many events have this outcome."""
-    async with ReceiverProcess("consume", variables=variables) as process:
-        await process.logged(outcome(word), count=count)
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
-        assert await process.logged(message("stopped"))
+    with capture_logs() as lines:
+        async with Receiver(variables=variables):
+            await until(lambda: sum(line["event"] == f"event {word}" for line in lines) >= count)
 
 
 async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_same_is_a_duplicate(

@@ -5,6 +5,9 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
+from structlog.testing import capture_logs
+
+from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import Commands
@@ -113,13 +116,13 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     }
     assert granted.out == "granted=2 already_acknowledged=0\n"
 
-    async with ReceiverProcess("consume", variables=variables) as process:
-        await process.logged(message("event duplicate"), count=2)
-        await until_deliveries(
-            platform_dsn, subscription_id, lambda rows: sum(row["state"] == "ACKED" for row in rows) == 3
-        )
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
+    with capture_logs() as lines:
+        async with Receiver(variables=variables):
+            await until_deliveries(
+                platform_dsn, subscription_id, lambda rows: sum(row["state"] == "ACKED" for row in rows) == 3
+            )
+    assert [line["event"] for line in lines].count("event duplicate") == 2
+
     discard = f"quarantine discard {invalid['delivery_id']} --delivery"
     late, discarded, verified = await ran(
         f"quarantine grant {both} --attempts 5", discard, "verify --platform", variables=variables

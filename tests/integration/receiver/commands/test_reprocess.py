@@ -1,7 +1,7 @@
 """`receiver reprocess` takes effect once for each event and run, and never puts an old result over a new one."""
 
+import asyncio
 import signal
-import sys
 from functools import partial
 
 import pytest
@@ -15,6 +15,7 @@ from tests.support.receiver.bench import NAME
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
 from tests.support.receiver.repairs import buggy, fixed
 from tests.support.wire.events import QUEUE
+from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
 RUN = "reprocess --run fix --handler tests.support.receiver.repairs:"
 
@@ -92,34 +93,37 @@ async def test_after_a_kill_two_processes_finish_the_run_together(receiver, stor
     assert await calls(receiver) == events
 
 
-@pytest.mark.parametrize("fault", ["drop-commit-ok", "cut-before-commit"])
-async def test_a_lost_commit_is_settled(receiver, store, fault):
+@pytest.mark.parametrize(
+    ("fault", "call"), [(DropCommitOk(nth=2), 1), (CutBeforeCommit(nth=2), 2)], ids=["ok", "commit"]
+)
+async def test_a_lost_commit_is_settled(ran, receiver, store, fault, call):
     event = await store(1, key="a")
-    proxy = f"run --dsn-env ORBIT_RECEIVER_DSN --fault {fault} --nth 2 --".split()
-    command = [*proxy, sys.executable, "cmd/receiver", *f"{RUN}counted".split()]
-    variables = variables_without_orbit(receiver.dsns.run)
-    async with ReceiverProcess(*command, variables=variables, module="toxiproxy") as run:
-        # The proxy fails if its fault has not occurred.
-        assert await run.ended() == (0, "processed=1 stale=0 pruned=0\n")
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        armed = proxy.arm(fault)
+        variables = variables_without_orbit(receiver.dsns.run.with_host("127.0.0.1", proxy.port))
+        (answer,) = await ran(f"{RUN}counted", variables=variables)
+
+    assert armed.fired
+    assert answer[:2] == (0, "processed=1 stale=0 pruned=0\n")
     # A call that was rolled back has used up an id.
-    assert await receiver.sql("SELECT * FROM calls") == [
-        {"id": 1 if fault == "drop-commit-ok" else 2, "event_id": event.event_id}
-    ]
+    assert await receiver.sql("SELECT * FROM calls") == [{"id": call, "event_id": event.event_id}]
 
 
 @pytest.mark.parametrize("newer", ["version", "retry", "retry of a retry", "version with the first key"])
-async def test_what_a_receiver_writes_during_the_call_stays(receiver, store, tmp_path, newer):
+async def test_what_a_receiver_writes_during_the_call_stays(ran, receiver, store, tmp_path, newer):
     old = await store(1, state="FAILED", key=None if "first key" in newer else 'a\\/"b')
     key = old.key or old.task_id
     members = {"retry": {"retry_of": old.task_id}, "retry of a retry": {"retry_of": "f" * 32}}.get(
         newer, {"task_id": old.task_id, "task_version": 2}
     )
     gate = tmp_path / "gate"
-    async with process(receiver, GATE=str(gate), GATE_AT="1") as run:
+    variables = variables_without_orbit(receiver.dsns.run) | {"GATE": str(gate), "GATE_AT": "1"}
+    async with asyncio.TaskGroup() as group:
+        run = group.create_task(ran(f"{RUN}counted", variables=variables))
         await until(gate.exists)
         new = await store({"key": "x", "task_id": "y"}, fixed, key=key, **members)
         await store(3, fixed, key="later")
         gate.unlink()
-        assert (await run.ended())[0] == 0
+        assert (await run)[0].code == 0
     assert await orders(receiver) == {key: new.result, "later": "3"}
     assert await calls(receiver) == ([old.event_id, new.event_id] if old.key else [])

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from receiver import Receiver
 from receiver.inbox.outcome import EventConflict
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
@@ -18,7 +19,6 @@ from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
-    message,
     until_deliveries,
 )
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -92,13 +92,11 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
     ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN, other_dsns: ReceiverDSNs
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
-    async with ReceiverProcess("consume", variables=variables) as process:
+    async with Receiver(variables=variables):
         await consumed(4, api, platform_dsn, variables)
         backup = {"receiver_inbox": await receiver.inbox(), "receiver_task_views": await receiver.views()}
         backup["receiver_state"] = await receiver.sql("SELECT * FROM receiver_state")
         (late,) = await consumed(1, api, platform_dsn, variables)
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
     waiting = {await cancelled_task(api) for _ in range(2)}
 
     async with bench(other_dsns) as restored:
@@ -107,13 +105,10 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
                 await restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
         elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render(), "RECEIVER_AUTO_REPLAY": "0"}
         assert (await ran.one("verify", variables=elsewhere))[:2] == (0, "")
-        async with ReceiverProcess("consume", variables=elsewhere) as process:
-            await process.logged(message("event applied"), count=2)
+        async with Receiver(variables=elsewhere):
             await until_deliveries(
                 platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}
             )
-            process.send(signal.SIGTERM)
-            assert await process.ended() == (0, "")
         assert waiting < {view["task_id"] for view in await restored.views()}
         (verified,) = await ran("verify --platform --json", variables=elsewhere)
     (lacking,) = [row for row in await deliveries(platform_dsn, subscription_id) if row["task_id"] == late]

@@ -88,6 +88,14 @@ async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: 
         assert await store.apply(Event.parse(spelled)) == Applied(applied=True, duplicate=True)
 
 
+async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(receiver: Bench) -> None:
+    answers = await _apply_all(receiver, [an_event(1)] * 8)
+    assert answers.count(FIRST) == 1
+    assert answers.count(Applied(applied=True, duplicate=True)) == 7
+    assert len(await receiver.inbox()) == 1
+    assert (await receiver.view())["applied_events"] == 1
+
+
 async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_once(receiver: Bench) -> None:
     given = an_event(1)
     holding, release = asyncio.Event(), asyncio.Event()

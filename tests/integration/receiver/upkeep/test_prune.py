@@ -184,6 +184,7 @@ async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
     assert (await shortened(receiver)).events == 1
 
 
+@pytest.mark.long
 async def test_pruning_while_events_arrive_again_and_again(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -231,6 +232,7 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
     assert (await shortened(receiver)).events == 4
 
 
+@pytest.mark.long
 async def test_a_check_finds_nothing_while_whole_tasks_go(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
