@@ -28,7 +28,8 @@ from orbit.sdk import OrbitClient, TaskContext, WorkerFailure
 from orbit.sdk.testing import Cut, Drop, FakePlatform, Misdeed, Refuse
 from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved, task
-from tests.support.sdk.runners import WAIT_S, counted, ended, leftovers, quick, running, whole
+from tests.support.processes.waiting import until
+from tests.support.sdk.runners import WAIT_S, ended, leftovers, quick, running, whole
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -101,8 +102,8 @@ async def one_instant(seed: int) -> tuple[int, int]:
                 platform.misbehave(kind, dice.choice(MISDEEDS))
         serving = asyncio.create_task(busy.runner.serve(client, drain_s=GRACE_S))
         # The instant is chosen by the work that was done, so that it is the same on a slow machine.
-        begun = max(0, dice.randrange(-5, TASKS // 2))
-        await counted(busy.runner, lambda counts: counts.started >= begun)
+        begun = dice.randrange(-5, TASKS // 2)
+        await until(lambda: len(busy.calls) >= begun)
         await asyncio.sleep(dice.random() * 0.02)
         os.kill(os.getpid(), signal.SIGTERM)
         if dice.random() < 0.3:
@@ -225,7 +226,7 @@ async def test_a_process_whose_handler_never_ends_does_so_at_the_second_signal(
     }
     async with OrbitClient(node.base_url, known) as client:
         task_id = await submitted(client)
-        async with worker(environ, STUCK, until=b"called") as process:
+        async with worker(environ, STUCK, after=b"called") as process:
             process.send_signal(signal.SIGTERM)
             await reads(process, b"draining")
             process.send_signal(signal.SIGINT)
@@ -240,8 +241,8 @@ async def submitted(client: OrbitClient) -> str:
 
 
 @asynccontextmanager
-async def worker(environ: dict[str, str], program: str, *, until: bytes) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run a worker process, entered when it has written `until`; leaving the context kills what is still there."""
+async def worker(environ: dict[str, str], program: str, *, after: bytes) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a worker process, entered when it has written `after`; leaving the context kills what is still there."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", program),
         env=environ,
@@ -251,7 +252,7 @@ async def worker(environ: dict[str, str], program: str, *, until: bytes) -> Asyn
     )
     try:
         async with asyncio.timeout(WAIT_S):
-            await reads(process, until)
+            await reads(process, after)
             yield process
     finally:
         if process.returncode is None:
@@ -268,7 +269,7 @@ async def reads(process: asyncio.subprocess.Process, what: bytes) -> None:
 
 async def worker_until_signal(environ: dict[str, str], seconds: float, after: bytes) -> str:
     """Run a worker process, end it by SIGTERM so long after it has written `after`; its closing line."""
-    async with worker(environ, WORKER, until=after) as process:
+    async with worker(environ, WORKER, after=after) as process:
         await asyncio.sleep(seconds)
         process.send_signal(signal.SIGTERM)
         out, err = await process.communicate()
