@@ -1,4 +1,4 @@
-"""`make chaos` for 90 seconds: everything fails by a fixed plan, and the checker finds nothing wrong."""
+"""`make chaos` with every fault once: everything fails by a fixed plan, and the checker finds nothing wrong."""
 
 from __future__ import annotations
 
@@ -8,23 +8,25 @@ import pytest
 
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.run import chaos
+from tests.support.chaos.schedule import EVERY_S, FIRST_S
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 SEED = 1
-SECONDS = 90.0
+SECONDS = FIRST_S + EVERY_S * len(CATALOGUE)
+EVENTS = 150
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after_its_commit(tmp_path: Path) -> None:
-    run = await chaos(SEED, SECONDS, tmp_path, print)
+    run = await chaos(SEED, SECONDS, tmp_path, print, least_tasks=EVENTS + 1)
 
     assert run.violations == {}
     assert run.fired == len(run.planned)
     assert {one.name for one in run.planned} == CATALOGUE.keys()
     # Otherwise, the run would prove little.
     assert run.history is not None
-    assert len(run.history.sent) > 150
+    assert len(run.history.sent) > EVENTS
     assert len(run.history.final.bookings) >= len(run.tasks)

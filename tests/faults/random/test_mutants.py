@@ -6,6 +6,7 @@ The same faults happen to a receiver without a mistake, and the checker has noth
 from __future__ import annotations
 
 import asyncio
+import signal
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -13,14 +14,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from orbit.mysql.connection.blocking import connect
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import EventType
 from receiver.inbox.groups import GroupedStore
 from tests.support.chaos import look
 from tests.support.chaos.checker import doubt_ends_its_connection, only_whole_transactions_are_committed, violations
 from tests.support.chaos.history import History, Snapshot, connections_of
+from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
+from tests.support.processes.waiting import eventually
 from tests.support.receiver import business
 from tests.support.receiver.bench import NAME, Bench
 from tests.support.receiver.process import (
@@ -58,10 +60,20 @@ class Subject:
     process: ReceiverProcess
     snapshots: list[Snapshot] = field(default_factory=list)
 
-    def look(self) -> Snapshot:
+    async def look(self) -> Snapshot:
         """Take a snapshot, for the checker too."""
-        self.snapshots.append(look.snapshot(self.bench.dsns.admin, self.platform, self.subscription_id))
+        self.snapshots.append(
+            await asyncio.to_thread(look.snapshot, self.bench.dsns.admin, self.platform, self.subscription_id)
+        )
         return self.snapshots[-1]
+
+    async def sent(self) -> dict[str, str]:
+        """The events that the platform has."""
+        return await asyncio.to_thread(look.sent, self.platform, self.subscription_id)
+
+    def time_out(self) -> None:
+        """Let the transaction that the receiver waits for run out of time."""
+        self.process.send(signal.SIGUSR1)
 
     async def submit(self) -> str:
         """Submit a task that has no event yet."""
@@ -74,10 +86,10 @@ class Subject:
             self.platform, self.subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}
         )
 
-    def violations(self) -> dict[str, list[str]]:
+    async def violations(self) -> dict[str, list[str]]:
         """What the checker finds."""
-        self.look()
-        sent = look.sent(self.platform, self.subscription_id)
+        await self.look()
+        sent = await self.sent()
         return violations(History(sent, self.snapshots, connections=connections_of(self.proxy)))
 
 
@@ -92,9 +104,14 @@ async def commit_held(subject: Subject) -> None:
     armed = subject.proxy.arm(HoldCommit(release))
     await cancelled_task(subject.api)
     await armed.wait(DEADLINE_S)
-    async with asyncio.timeout(DEADLINE_S):
-        while not subject.look().acknowledged - subject.snapshots[0].acknowledged and not await subject.bench.waiting():
-            await asyncio.sleep(0.05)
+    subject.time_out()
+
+    async def gone_on() -> bool:
+        return bool(
+            (await subject.look()).acknowledged - subject.snapshots[0].acknowledged or await subject.bench.waiting()
+        )
+
+    await eventually(gone_on)
     release.set()
     await armed.wait_finished(DEADLINE_S)
 
@@ -102,15 +119,15 @@ async def commit_held(subject: Subject) -> None:
 async def deadlock(subject: Subject) -> None:
     """Another session has the view's row and wants the event's. InnoDB rolls the receiver back."""
     task_id = await subject.submit()
-    other = await asyncio.to_thread(
-        connect, subject.bench.dsns.admin, autocommit=False, row_lock_s=30, metadata_lock_s=30, answer_s=30
-    )
-    with other, other.cursor() as cursor:
+    async with admin.session(subject.bench.dsns.admin) as other:
+        await other.sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        await other.sql("START TRANSACTION")
         # With more changes than the receiver, so that it is the one to be rolled back.
         rows = [(NAME, subject.api.queue_id, task_id), *(("other", "", f"{number}") for number in range(50))]
-        cursor.executemany(
-            "INSERT INTO receiver_task_views VALUES (%s, %s, %s, 1, '', '', NULL, 1, NOW(), NOW())", rows
-        )
+        for row in rows:
+            await other.sql(
+                "INSERT INTO receiver_task_views VALUES (%s, %s, %s, 1, '', '', NULL, 1, NOW(), NOW())", *row
+            )
         await subject.api.cancel(task_id)
         await subject.bench.until_waiting(1)
         [event_id] = [
@@ -118,10 +135,8 @@ async def deadlock(subject: Subject) -> None:
             for row in await deliveries(subject.platform, subject.subscription_id)
             if row["task_id"] == task_id
         ]
-        await asyncio.to_thread(
-            cursor.execute, "SELECT 1 FROM receiver_inbox WHERE event_id = %s FOR UPDATE", (event_id,)
-        )
-        other.rollback()
+        await other.sql("SELECT 1 FROM receiver_inbox WHERE event_id = %s FOR UPDATE", event_id)
+        await other.sql("ROLLBACK")
 
 
 async def commit_lost_in_silence(subject: Subject) -> None:
@@ -129,6 +144,7 @@ async def commit_lost_in_silence(subject: Subject) -> None:
     armed = subject.proxy.arm(CutBeforeCommit(End.SILENCE))
     await cancelled_task(subject.api)
     await subject.bench.sql("KILL %s", (await armed.wait(DEADLINE_S)).thread_id)
+    subject.time_out()
 
 
 async def connection_lost_before_commit(subject: Subject) -> None:
@@ -145,9 +161,7 @@ async def similar_name(subject: Subject) -> None:
     task_id = await cancelled_task(subject.api)
     store = subject.bench.store(consumer_name=NAME.upper(), queue_id=subject.api.queue_id)
     [event] = [
-        event
-        for text in look.sent(subject.platform, subject.subscription_id).values()
-        if (event := Event.parse(text.encode())).task_id == task_id
+        event for text in (await subject.sent()).values() if (event := Event.parse(text.encode())).task_id == task_id
     ]
     assert (await store.apply(event)).applied
     assert (await subject.api.http.post(f"{url}/resume")).status_code == 200
@@ -195,7 +209,7 @@ async def start(
             async with ReceiverProcess(name, variables=variables, module=MODULE) as process:
                 await process.logged(message("consuming"))
                 subject = Subject(receiver, proxy, api, platform_dsn, subscription_id, process)
-                subject.look()
+                await subject.look()
                 yield subject
 
     return opened
@@ -212,16 +226,16 @@ async def test_a_common_mistake_is_found_by_its_invariant(
     async with start(name) as subject:
         await scenario(subject)
         await subject.rest()
-        assert invariant in subject.violations()
+        assert invariant in await subject.violations()
 
 
-@pytest.mark.timeout(240)
+@pytest.mark.long
 async def test_without_a_mistake_the_same_faults_violate_nothing(start: Callable[[str], Any]) -> None:
     async with start("right") as subject:
         for scenario in dict.fromkeys(scenario for scenario, _ in MISTAKES.values()):
             await scenario(subject)
             await subject.rest()
-            assert subject.violations() == {}, scenario.__name__
+            assert await subject.violations() == {}, scenario.__name__
 
 
 async def test_a_group_sends_nothing_that_the_checker_takes_for_a_mistake(receiver: Bench) -> None:

@@ -1,5 +1,6 @@
 """The checker of `make chaos` finds the rows that a handler has lost or doubled in a real database."""
 
+import asyncio
 from functools import partial
 
 from receiver.handler import call_handler
@@ -21,12 +22,13 @@ async def test_a_missing_a_doubled_and_a_stray_row_are_each_found(receiver, plat
                 shop.Booking(event_id=one.event_id, task_id=event.task_id) for one in (doubled, stray)
             )
 
-    shop.create_tables(receiver.dsns.admin)
+    await asyncio.to_thread(shop.create_tables, receiver.dsns.admin)
     store = Store(receiver.lane(), consumer_name=look.NAME, queue_id=QUEUE, on_result=partial(call_handler, careless))
     for event in (right, missing, doubled):
         await store.apply(event)
 
-    found = violations(History({}, [look.snapshot(receiver.dsns.admin, platform_dsn, an_id(0), shop=True)]))
+    snapshot = await asyncio.to_thread(look.snapshot, receiver.dsns.admin, platform_dsn, an_id(0), shop=True)
+    found = violations(History({}, [snapshot]))
 
     def blamed(invariant):
         return [one for one in (right, missing, doubled, stray) if one.event_id in str(found[invariant])]

@@ -1,13 +1,16 @@
 """Receivers with one common mistake each, as processes: `python -m tests.support.chaos.mutants NAME`.
 
 `HandWritten` is a plain store with PyMySQL, independent of ours, and it is right. Each subclass has one mistake.
+Its transactions have no time limit of their own: SIGUSR1 lets those that are running miss it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pymysql
@@ -28,6 +31,8 @@ from receiver.inbox.store import Store
 from receiver.settings import load_consume, load_dsn
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from orbit.protocol.events.event import Event
 
 
@@ -35,7 +40,6 @@ Connection: TypeAlias = "pymysql.Connection[pymysql.cursors.Cursor]"
 
 FIRST: Final = Applied(applied=True, duplicate=False)
 DUPLICATE: Final = Applied(applied=True, duplicate=True)
-COMMIT_S: Final = 2.0
 VIEW: Final = (
     "INSERT INTO receiver_task_views VALUES (%s, %s, %s, %s, %s, %s, %s, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
     " ON DUPLICATE KEY UPDATE task_version = new.task_version, last_event_id = new.last_event_id, state = new.state,"
@@ -47,6 +51,22 @@ EFFECT: Final = (
 )
 
 _log: Final = get_logger("tests.mutant")
+_limits: Final[set[asyncio.Timeout]] = set()
+
+
+@asynccontextmanager
+async def _time_limit() -> AsyncIterator[None]:
+    async with asyncio.timeout(None) as limit:
+        _limits.add(limit)
+        try:
+            yield
+        finally:
+            _limits.remove(limit)
+
+
+def _end_limits() -> None:
+    for limit in _limits:
+        limit.reschedule(0)
 
 
 class HandWritten(GroupedStore):
@@ -61,7 +81,7 @@ class HandWritten(GroupedStore):
     async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
         record = record_of(event, **self._scope)
         try:
-            async with asyncio.timeout(COMMIT_S):
+            async with _time_limit():
                 return await asyncio.to_thread(self.transaction, record)
         except TimeoutError:
             raise CommitUnconfirmed(None, 0) from None
@@ -155,7 +175,7 @@ class KnowsOneException(HandWritten):
 
     async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
         try:
-            async with asyncio.timeout(COMMIT_S):
+            async with _time_limit():
                 return await asyncio.to_thread(self.transaction, record_of(event, **self._scope))
         except pymysql.OperationalError as error:
             raise self.failure(error) from None
@@ -195,6 +215,7 @@ async def _no_check(_: object) -> None:
 def main() -> None:
     """Run the receiver that the command line names."""
     configure_logging()
+    signal.signal(signal.SIGUSR1, lambda *_: asyncio.get_running_loop().call_soon_threadsafe(_end_limits))
     store: type[GroupedStore] = HandWritten
     match sys.argv[1]:
         case "drops-redelivered":

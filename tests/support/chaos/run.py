@@ -45,6 +45,8 @@ class Run:
 
     planned: list[Planned]
     say: Callable[[str], None]
+    least_tasks: int = 0
+    """A slow machine goes on after the faults until it has submitted so many."""
     fired: int = 0
     over: bool = False
     """Whether all faults have fired, and no more work is needed."""
@@ -82,9 +84,11 @@ class Run:
         return " ".join(f"{name}={value}" for name, value in facts.items())
 
 
-async def chaos(seed: int, seconds: float, folder: Path, say: Callable[[str], None], *, only: str = "") -> Run:
+async def chaos(
+    seed: int, seconds: float, folder: Path, say: Callable[[str], None], *, only: str = "", least_tasks: int = 0
+) -> Run:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
-    run = Run(plan(seed, seconds, [name for name in CATALOGUE if only in name]), say)
+    run = Run(plan(seed, seconds, [name for name in CATALOGUE if only in name]), say, least_tasks)
     say(f"seed {seed}, {len(run.planned)} faults planned:")
     for one in run.planned:
         say(f"  {one}")
@@ -122,14 +126,14 @@ async def _everything(run: Run, handlers: Handlers, folder: Path) -> None:
             await _drain(run, world)
             await _end(looking, reviewing)
         await _stop(run, world)
-        world.save_logs()
+        await asyncio.to_thread(world.save_logs)
         run.snapshots.append(await _snapshot(world))
         run.history = History(
-            sent=look.sent(world.platform_dsn, world.subscription_id),
+            sent=await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id),
             snapshots=run.snapshots,
             taken_back=world.taken_back,
             told=world.told(),
-            ended=look.ended(world.platform_dsn, world.queue_id),
+            ended=await asyncio.to_thread(look.ended, world.platform_dsn, world.queue_id),
             accepted=frozenset(run.tasks),
             connections=[one for proxy in world.proxies["receiver"] for one in connections_of(proxy)],
         )
@@ -161,7 +165,7 @@ async def _cause(run: Run, world: World, planned: Planned) -> None:
 async def _produce(run: Run, client: OrbitClient) -> None:
     """Submit tasks until the faults are over. Some are long, and some are cancelled."""
     number = 0
-    while not run.over:
+    while not run.over or len(run.tasks) < run.least_tasks:
         number += 1
         cancelled = number % 6 == 0
         task_id = await submit(client, number, long=number % 8 == 0, handler=NOBODY if cancelled else None)

@@ -148,9 +148,9 @@ class World:
         platform_server, receiver_server = await asyncio.gather(self._server(), self._server())
         self.servers = {"platform": platform_server, "receiver": receiver_server}
 
-        database = platform_server.create_database("platform")
+        database = await asyncio.to_thread(platform_server.create_database, "platform")
         self.platform_dsn = database.admin
-        account = platform_server.create_account(database, PLATFORM_PRIVILEGES)
+        account = await asyncio.to_thread(platform_server.create_account, database, PLATFORM_PRIVILEGES)
         await asyncio.to_thread(migrate, account)
         content = await fresh_credentials(account)
         self.queue_id: str = content["queue_id"]
@@ -166,10 +166,11 @@ class World:
             types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
             self.subscription_id = await subscribe(client, event_types=types, attempt_budget=100)
 
-        accounts = receiver_accounts(receiver_server, receiver_server.create_database("receiver"))
+        database = await asyncio.to_thread(receiver_server.create_database, "receiver")
+        accounts = await asyncio.to_thread(receiver_accounts, receiver_server, database)
         await init(accounts.init)
         self.receiver_dsn = accounts.admin
-        shop.create_tables(self.receiver_dsn)
+        await asyncio.to_thread(shop.create_tables, self.receiver_dsn)
         for number in range(RECEIVERS):
             variables = receiver_variables(
                 self._folder,
