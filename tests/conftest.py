@@ -25,8 +25,8 @@ pytest_plugins = (
     "tests.support.browser",  # chromium
     "tests.support.database.lanes",  # bench
     "tests.support.database.proxied",  # table
+    "tests.support.jitter",  # --jitter; before the next one, which imports it
     "tests.support.event_loop",
-    "tests.support.jitter",  # --jitter
     "tests.support.platform.nodes",  # node, credentials, api
     "tests.support.platform.spans",  # spans
     "tests.support.processes.sandbox_runs",  # runs

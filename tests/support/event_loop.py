@@ -9,19 +9,31 @@ from typing import TYPE_CHECKING
 import pymysql
 import pytest
 
+from tests.support.jitter import UnevenSelector
 from tests.support.timeouts import RecordingLoop
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def pytest_asyncio_loop_factories():
-    return {"recording": RecordingLoop}
+def _uneven_loop() -> RecordingLoop:
+    return RecordingLoop(UnevenSelector())
+
+
+def pytest_asyncio_loop_factories(config: pytest.Config):
+    return {"recording": _uneven_loop if config.getoption("--jitter") else RecordingLoop}
 
 
 def pytest_collection_finish() -> None:
     # A full garbage collection would otherwise look at thousands of collected tests, and stall the loop meanwhile.
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _nothing_left_open() -> Iterator[None]:
+    """Let the warning about a socket or a coroutine that was left behind fail its own file, and not a later one."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture(scope="session", autouse=True)

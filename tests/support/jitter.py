@@ -68,12 +68,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--jitter", metavar="SEED", help="delay sockets and stall the event loop at random")
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("--jitter"):
-        patch = pytest.MonkeyPatch()
-        patch.setattr(selectors, "DefaultSelector", UnevenSelector)
-        config.add_cleanup(patch.undo)
-
-
 def pytest_runtest_call(item: pytest.Item) -> None:
     _dice.begin(f"{item.config.getoption('--jitter')} {item.nodeid}")

@@ -42,11 +42,11 @@ class Timer(NamedTuple):
 class RecordingLoop(asyncio.SelectorEventLoop):
     """An event loop that knows its running timers."""
 
-    def __init__(self) -> None:
+    def __init__(self, selector=None) -> None:
         self._readings: deque[float] = deque(maxlen=3)
         self._timers: list[Timer] = []
         self._forget_at = 0
-        super().__init__()
+        super().__init__(selector)
 
     def time(self) -> float:
         self._readings.append(now := super().time())
