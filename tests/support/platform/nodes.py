@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 START_S = 60.0
 """The deadline for a process to start. It is generous, because a busy machine is slow, and no test checks the speed."""
 STOP_S = 15.0
-PATIENT = LaneTimes(statement_s=130, commit_s=77, row_lock_s=120)
+PATIENT = LaneTimes(statement_s=130, commit_s=99, row_lock_s=120)
 """For transactions that a test holds up with a lock or a proxy. They wait until the test lets them go on."""
 
 

@@ -213,6 +213,7 @@ async def test_a_body_that_stalls_is_told_so_and_ended(timed: Node, credentials:
     await time_out(BODY_S)
     status, _, body = await connection.answer()
     assert (status, body["code"]) == (408, "REQUEST_TIMEOUT")
+    await time_out(HEAD_S)  # for so long, the node discards the rest of the body
     assert await connection.closed()
     connection.leave()
 

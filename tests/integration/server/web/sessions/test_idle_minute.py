@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
 from orbit.sdk import WorkerDisconnected
 from tests.support.sdk.working import at_work, ended
-from tests.support.suspension import suspend
 from tests.support.timeouts import time_out
 from tests.support.wire.worker_client import WorkerClient, registration
 
@@ -34,5 +34,6 @@ async def test_a_node_gives_up_a_silent_worker_but_not_its_work(
 async def test_the_sdk_gives_up_a_silent_platform(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Limits().read_idle_s == 60
     async with at_work() as (_, connection):
-        suspend(monkeypatch, 60)
+        now = lease_clock.now
+        monkeypatch.setattr(lease_clock, "now", lambda: now() + 60)
         assert str(await ended(connection, WorkerDisconnected)) == "nothing was received for too long"
