@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 V4, V6 = socket.AF_INET, socket.AF_INET6
+NO_ROUTE = "127.0.0.4"
 
 
 def _run(kind: type[asyncio.AbstractEventLoop], addresses: list[str], work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -27,6 +29,11 @@ def _run(kind: type[asyncio.AbstractEventLoop], addresses: list[str], work: Call
             if host != "host.test":
                 return await super().getaddrinfo(host, port, **options)
             return [(V4, socket.SOCK_STREAM, 6, "", (address, port)) for address in addresses]
+
+        async def sock_connect(self, sock: socket.socket, address: Any) -> None:
+            if address[0] == NO_ROUTE:
+                raise OSError(errno.ENETUNREACH, "no route")
+            await super().sock_connect(sock, address)
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         return runner.run(work())
@@ -64,8 +71,7 @@ def test_without_any_answer_the_error_is_that_of_an_address_with_a_route(
     with _listening("127.0.0.1") as listener:
         port = listener.getsockname()[1]
     with pytest.raises(ConnectionRefusedError):
-        # Nothing can be sent to the network 240.0.0.0/4.
-        _run(kind, ["255.255.255.255", "127.0.0.1"], lambda: connect("host.test", port))
+        _run(kind, [NO_ROUTE, "127.0.0.1"], lambda: connect("host.test", port))
 
 
 @LOOPS
