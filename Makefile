@@ -66,7 +66,7 @@ test-long: $(installed) ## Run the tests that take too long for `make test`
 # The files are not named test_*.py, so that `make test` needs no git history.
 .PHONY: compat
 compat: $(installed) ## Check that the programs and databases of each release work with this tree
-	@pytest --timeout 300 tests/compat/check_*.py
+	@pytest --numprocesses 3 --dist loadfile --timeout 600 tests/compat/check_*.py
 
 # Applications choose their SQLAlchemy. A second environment has the lowest version that pyproject.toml allows, and
 # takes all other packages from the first. PYTHONPATH would not reach the processes that tests start.

@@ -2,13 +2,12 @@
 
 import functools
 import json
-import shutil
 import subprocess
 
 import griffe
 import pytest
 
-from tests.compat.releases import PROGRAMS, RELEASES, TODAY, Tree, extract
+from tests.compat.releases import OLDEST, PROGRAMS, TODAY, changed_copy, extract
 
 ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
 PUBLIC = (
@@ -84,22 +83,23 @@ def test_commands_flags_and_fields(release):
     assert not broken, "\n".join(broken)
 
 
-def test_a_removed_name_and_a_removed_flag_are_found(release, tmp_path):
-    for package in ("orbit", "receiver"):
-        shutil.copytree(TODAY.root / package, tmp_path / package)
-    for name in ("pyproject.toml", "schema.sql"):
-        shutil.copy(TODAY.root / name, tmp_path)
-    exports = tmp_path / "orbit/sdk/__init__.py"
+@pytest.fixture(scope="module")
+def reduced(tmp_path_factory):
+    tree = changed_copy(tmp_path_factory.mktemp("reduced"))
+    exports = tree.root / "orbit/sdk/__init__.py"
     exports.write_text(exports.read_text().replace('    "Welcome",\n', "").replace(", Welcome", ""))
-    for path in (tmp_path / "orbit/server").rglob("*.py"):
+    for path in (tree.root / "orbit/server").rglob("*.py"):
         if '"--output"' in (text := path.read_text()):
             path.write_text(text.replace('"--output"', '"--into"'))
+    return tree
 
-    assert any("Welcome" in one and "removed" in one for one in broken_names(release, Tree(tmp_path)))
-    assert "orbit-admin bootstrap --output was removed" in broken_inputs(release, Tree(tmp_path))
+
+def test_a_removed_name_and_a_removed_flag_are_found(release, reduced):
+    assert any("Welcome" in one and "removed" in one for one in broken_names(release, reduced))
+    assert "orbit-admin bootstrap --output was removed" in broken_inputs(release, reduced)
 
 
 def test_a_shallow_clone_is_told_what_to_do(tmp_path):
     subprocess.run(["git", "clone", "--quiet", "--bare", "--depth=1", TODAY.root.as_uri(), tmp_path], check=True)
     with pytest.raises(LookupError, match="git fetch --unshallow"):
-        extract(RELEASES[0], tmp_path, repository=tmp_path)
+        extract(OLDEST, tmp_path, repository=tmp_path)

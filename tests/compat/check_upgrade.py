@@ -11,10 +11,22 @@ import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from tests.compat.databases import broken_columns, columns, query, rows
-from tests.compat.releases import PROGRAMS, TODAY
+from tests.compat.releases import PROGRAMS, RELEASES, TODAY
 
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
+SCHEDULES = "0036"
+# A receiver with a handler, beside the one of fill.py.
+SHOP = {"RECEIVER_NAME": "subscribed", "RECEIVER_HANDLER": "shop:picky", "PYTHONPATH": str(PROGRAMS)}
+# These show what 52492b9 was the first to store.
+LOOKS = (
+    "orbit task show --key stored --show-payload --json",
+    "orbit task show --key delayed --json",
+    "orbit schedule show leap --show-payload --json",
+    "receiver show task --key stored --json",
+    "receiver quarantine list --json",
+)
+REPROCESS = ("receiver", "reprocess", "--run=once", "--handler=shop:nothing")
 # Released migrations cannot change. For this reason, the nodes of these releases must stop before `migrate`.
 BROKEN_BY_RELEASED_MIGRATIONS = {"a225e8d": {("worker_receipts", "instance_id")}}
 # The arguments of each run of an example.
@@ -52,7 +64,10 @@ def site(release, mysql, tmp_path_factory):
         "ORBIT_CREDENTIALS_FILE": str(credentials),
     }
     site = SimpleNamespace(platform=platform, inbox=inbox)
+    stores = RELEASES[release.root.name]
     names = [f"--{name}=compat" for name in ("application", "namespace", "environment", "queue")]
+    if stores.platform >= SCHEDULES:
+        names.append("--schedule-access")
     release.run(environ, "orbit-admin", "migrate")
     release.run(environ, "orbit-admin", "bootstrap", *names, *ACCESS, f"--output={credentials}")
     with release.node(environ) as old:
@@ -65,18 +80,23 @@ def site(release, mysql, tmp_path_factory):
         site.early_receiver = TODAY.run(early, "receiver", "demo")
         site.early_sdk = TODAY.run(early, release.root / "examples/retry.py")
         site.subscribed = []
-        if "--subscribe" in release.run(old, "receiver", "init", "--help"):
+        if stores.window:
             site.subscribed = [subscribe(release, old), subscribe(TODAY, early)]
-        site.subscription, tasks, deliveries = release.run(old, PROGRAMS / "fill.py").splitlines()
-        consume(
-            release,
-            old | {"ORBIT_SUBSCRIPTION_ID": site.subscription},
-            inbox,
-            "SELECT COUNT(DISTINCT state) >= 4 FROM receiver_task_views",
-        )
+        if stores.platform >= SCHEDULES:
+            fill_further(release, old | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed[0]}, site)
+        with release.start(old, PROGRAMS / "fill.py") as fill:
+            site.subscription = fill.stdout.readline().strip()
+            consume(
+                release,
+                old | {"ORBIT_SUBSCRIPTION_ID": site.subscription},
+                inbox,
+                "SELECT COUNT(DISTINCT state) >= 4 FROM receiver_task_views WHERE consumer_name = 'compat'",
+            )
+            tasks, deliveries = fill.communicate(timeout=240)[0].splitlines()
     for table, states in (("tasks", tasks), ("deliveries", deliveries)):
         assert {state for (state,) in query(platform, f"SELECT state FROM {table}")} == set(states.split())
 
+    site.formats = formats(platform, inbox)
     site.columns = {dsn: columns(dsn) for dsn in (platform, inbox)}
     site.before = [rows(*one) for one in site.columns.items()]
     site.tasks = query(platform, "SELECT task_id FROM tasks")
@@ -105,6 +125,38 @@ def consume(tree, environ, dsn, condition):
             time.sleep(0.1)
 
 
+def fill_further(release, environ, site):
+    """Store keys, labels, a delay, a schedule, a binding, a refused event and the position of a run."""
+    task = ("orbit", "task", "submit", "nobody", "--payload", '{"n":1.10}', "--label", "shop=北")
+    release.run(environ, *task, "--key=delayed", "--delay=24h")
+    for key in ("refused", "stored"):
+        task_id = json.loads(release.run(environ, *task, f"--key={key}", "--json"))["task_id"]
+        release.run(environ, "orbit", "task", "cancel", task_id)
+    # It is paused, so that no date lets it change what is compared.
+    release.run(environ, "orbit", "schedule", "create", "leap", *task[3:], "--cron=0 0 29 2 *", "--zone=Asia/Shanghai")
+    release.run(environ, "orbit", "schedule", "pause", "leap")
+    stored = f"SELECT 1 FROM receiver_task_views WHERE consumer_name = 'subscribed' AND task_id = '{task_id}'"
+    consume(release, environ, site.inbox, f"SELECT EXISTS({stored}) AND EXISTS(SELECT 1 FROM receiver_quarantine)")
+    site.reprocessed = release.run(environ, *REPROCESS)
+    site.shown = looks(release, environ)
+
+
+def looks(tree, environ):
+    lines = (*LOOKS, f"orbit sub show {environ['ORBIT_SUBSCRIPTION_ID']} --json")
+    return [json.loads(tree.run(environ, *line.split())) for line in lines]
+
+
+def formats(platform, inbox):
+    [(revision,)] = query(platform, "SELECT version_num FROM alembic_version")
+    comments = query(inbox, "SELECT table_comment FROM information_schema.tables WHERE table_schema = DATABASE()")
+    return revision, max(map(int, re.findall(r"Result Inbox, version (\d+)", str(comments))), default=1)
+
+
+def test_the_release_has_stored_its_formats(release, site):
+    stores = RELEASES[release.root.name]
+    assert site.formats == (stores.platform, stores.receiver)
+
+
 def test_stored_rows_are_unchanged_and_open(site):
     assert site.after == site.before
     for (task,) in site.tasks:
@@ -112,6 +164,30 @@ def test_stored_rows_are_unchanged_and_open(site):
             site.http.get(f"/v1/tasks/{task}{part}").raise_for_status()
     for subscription in site.http.get("/v1/subscriptions").json()["subscriptions"]:
         site.http.get(f"/v1/subscriptions/{subscription['subscription_id']}/deliveries").raise_for_status()
+
+
+def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
+    if RELEASES[release.root.name].platform < SCHEDULES:
+        assert site.http.get("/v1/schedules").status_code == 403  # an upgrade gives no credential new permissions
+        return
+    environ = site.environ | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed[0]}
+    shown = looks(TODAY, environ)
+    for old, new in zip(site.shown, shown, strict=True):
+        assert {name: new.get(name) for name in old} == old
+    task, delayed, schedule, view, refused, subscription = shown
+    assert task["labels"] == schedule["labels"] == view["labels"] == {"shop": "北"}
+    assert delayed["available_at"] > delayed["created_at"]
+    assert (schedule["cron"], schedule["zone"]) == ("0 0 29 2 *", "Asia/Shanghai")
+    assert (subscription["binding"]["name"], subscription["binding"]["handler"]) == ("subscribed", True)
+
+    # The finished run is known, so a function that would fail is not called.
+    assert TODAY.run(environ, *REPROCESS[:-1], "--handler=shop:broken") == site.reprocessed
+    with TODAY.start(environ | {"RECEIVER_NAME": "another"}, "receiver", "doctor", "--json") as doctor:
+        checks = [json.loads(line) for line in doctor.communicate(timeout=90)[0].splitlines()]
+    assert [one["check"] for one in checks if one["state"] == "failed"] == ["binding"]
+    assert refused["reason"] == "handler_failed"
+    retry = ("receiver", "quarantine", "retry", refused["delivery_id"])
+    assert "outcome=applied" in TODAY.run(environ | {"RECEIVER_HANDLER": "shop:nothing"}, *retry)
 
 
 def test_columns_and_defaults(release, site):
@@ -130,11 +206,11 @@ def test_a_removed_default_is_found(site):
         query(site.platform, f"ALTER TABLE queues ALTER paused SET DEFAULT {default}")
 
 
-def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(site):
+def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(release, site):
     found = subscribe(TODAY, site.environ)
     assert site.subscribed in ([], [found, found])
     url = f"/v1/subscriptions/{found}"
-    assert site.http.get(url).json()["window"] == (64 if site.subscribed else 1000)
+    assert site.http.get(url).json()["window"] == (RELEASES[release.root.name].window or 1000)
     TODAY.run(site.environ, "orbit", "sub", "window", found, "7")
     assert subscribe(TODAY, site.environ) == found
     assert site.http.get(url).json()["window"] == 7
@@ -162,15 +238,16 @@ def test_released_examples_on_todays_sdk(release, site):
 
 def test_todays_receiver_goes_on_with_the_released_inbox_and_readme_handler(release, site, tmp_path):
     environ = site.environ | {"ORBIT_SUBSCRIPTION_ID": site.subscription}
-    [(task,)] = query(site.platform, "SELECT task_id FROM tasks WHERE handler = 'nobody' AND state = 'WAITING'")
+    waiting = "handler = 'nobody' AND state = 'WAITING' AND NOT operation_key <=> 'delayed'"
+    [(task, key)] = query(site.platform, f"SELECT task_id, operation_key FROM tasks WHERE {waiting}")
     table = "receiver_task_views"
     readme = (release.root / "README.md").read_text()
     if "RECEIVER_HANDLER" in readme:
         (tmp_path / "shop.py").write_text(re.search(r"```python\n([^`]*def on_result[^`]*)```", readme)[1])
         environ |= {"PYTHONPATH": str(tmp_path), "RECEIVER_HANDLER": "shop:on_result"}
         table = "orders"
-        query(site.inbox, "CREATE TABLE orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(20))")
-        query(site.inbox, f"INSERT INTO orders VALUES ('{task}', 'new')")
+        query(site.inbox, "CREATE TABLE orders (task_id CHAR(32) PRIMARY KEY, order_key TEXT, state VARCHAR(20))")
+        query(site.inbox, f"INSERT INTO orders VALUES ('{task}', '{key}', 'new')")
     site.http.post(f"/v1/tasks/{task}/cancel", json={}).raise_for_status()
     found = f"task_id = '{task}'"
     consume(TODAY, environ, site.inbox, f"SELECT COUNT(*) FROM {table} WHERE state = 'CANCELLED' AND {found}")

@@ -1,6 +1,7 @@
 """The releases that the working tree must stay compatible with, and how to run the code of each."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -8,10 +9,23 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-RELEASES = [
-    "a225e8d",
-    "a9db0ec",
-]
+
+@dataclass(frozen=True)
+class Stores:
+    """The formats of a release's tables, and the window that it gives the subscription of `receiver init`."""
+
+    platform: str
+    receiver: int
+    window: int | None
+
+
+# The oldest comes first.
+RELEASES = {
+    "a225e8d": Stores(platform="0016", receiver=1, window=None),
+    "a9db0ec": Stores(platform="0027", receiver=2, window=64),
+    "52492b9": Stores(platform="0036", receiver=3, window=1000),
+}
+OLDEST, *_, NEWEST = RELEASES
 
 PROGRAMS = Path(__file__).parent / "programs"
 
@@ -52,7 +66,7 @@ class Tree:
 
     def run(self, environ, *command):
         with self.start(environ, *command) as process:
-            output, _ = process.communicate(timeout=90)
+            output, _ = process.communicate(timeout=240)
         assert process.returncode == 0, f"{command} of {self.root.name} failed: {output}"
         return output
 
@@ -69,6 +83,19 @@ class Tree:
 
 
 TODAY = Tree(Path(__file__).parents[2])
+
+
+def changed_copy(folder, *changes):
+    """Return a copy of today's code. Each change is a file, a text that it has once, and what replaces this text."""
+    for package in ("orbit", "receiver"):
+        shutil.copytree(TODAY.root / package, folder / package)
+    for name in ("pyproject.toml", "schema.sql"):
+        shutil.copy(TODAY.root / name, folder)
+    for name, old, new in changes:
+        text = (folder / name).read_text()
+        assert text.count(old) == 1, f"{name} no longer has this once: {old}"
+        (folder / name).write_text(text.replace(old, new))
+    return Tree(folder)
 
 
 def extract(release, folder, repository=TODAY.root):

@@ -1,7 +1,11 @@
-"""Bring tasks and deliveries into every state, print the receiver's subscription, and die with open leases."""
+"""Bring tasks and deliveries into every state, and die with open leases.
+
+It prints the receiver's subscription, and waits for the end of stdin before it takes these leases, because they expire.
+"""
 
 import asyncio
 import os
+import sys
 from urllib.parse import unquote, urlsplit
 
 import pymysql
@@ -63,6 +67,9 @@ async def main():
     )
     await worker.capacity(key(), sequence=1, capacity=8, drain=False)
     for state in ("SUCCEEDED", "FAILED", "UNKNOWN", "RUNNING", "LEASED"):
+        if state == "RUNNING":
+            print(pending, flush=True)
+            await asyncio.to_thread(sys.stdin.read)
         await submit("fill")
         attempt = (await worker.next_assignment()).attempt
         if state != "LEASED":
@@ -79,10 +86,9 @@ async def main():
         if hasattr(client, "discard_delivery"):
             await client.discard_delivery(given_up[0].delivery_id)
         await deliveries(leased, "LEASED")
-        print(pending, flush=True)
         print(*http.TaskState, flush=True)
         print(*http.DeliveryState, flush=True)
         os._exit(0)
 
 
-asyncio.run(asyncio.wait_for(main(), 60))
+asyncio.run(asyncio.wait_for(main(), 240))

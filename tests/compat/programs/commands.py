@@ -1,0 +1,354 @@
+"""Use every command as a script does, in empty databases. Print each step's exit code and output as JSON.
+
+A version leaves out the steps whose command or flags it lacks. Which fields a line has depends on the state of what it
+shows, so a step only runs when nothing changes that state any more. With an argument, it ends after that part.
+"""
+
+import asyncio
+import json
+import os
+import socket
+import sys
+from functools import partial
+
+import pymysql
+from pymysql.constants import ER
+from shell import DEADLINE_S, Shell, sql, until
+
+from orbit import sdk
+
+if hasattr(sdk, "SubmitTask"):
+    http = sdk
+else:
+    from orbit.protocol import http_v1 as http
+
+PLATFORM, INBOX = "ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN"
+SCOPE = "--application shop --namespace shop --environment test --queue orders"
+ACCESS = "--worker-access --event-access --queue-access --task-access"
+LISTENING = r"monitoring.*address\W+127\.0\.0\.1:(\d+)\D"
+PROBES = (
+    "GET /readyz HTTP/1.1\r\n\r\n",
+    "HEAD /livez HTTP/1.1\r\n\r\n",
+    "GET /metrics HTTP/1.1\r\n\r\n",
+    "GET /readyz HTTP/1.1\r\nHost: one\r\nHost: two\r\n\r\n",
+    "GET /readyz HTTP/1.0\r\n\r\n",
+    "GET /metrics HTTP/1.0\r\n\r\n",
+)
+
+key = sdk.new_worker_message_id
+accepted = []
+"""What the version has accepted. A later one may accept more."""
+rows = []
+"""What the handler of `receiver consume` has stored."""
+
+
+def probe(server, port):
+    def status(request):
+        with socket.create_connection(("127.0.0.1", int(port)), DEADLINE_S) as connection:
+            connection.sendall(request.encode())
+            with connection.makefile("rb") as answer:
+                return answer.readline()[9:12]
+
+    # On a busy machine, a server can be "not ready" at any time, or close the connection when its time is over.
+    answers = {request: until(partial(status, request), f"an answer of {server}") for request in PROBES}
+    accepted.extend(f"{server}: {request}" for request, code in answers.items() if code in {b"200", b"503"})
+
+
+def done(process):
+    assert process.wait().code == 0, process.log
+    return process.output.strip()
+
+
+async def subscribe():
+    async with sdk.OrbitClient.from_environment(os.environ) as client:
+        types = [http.EventType[name] for name in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")]
+        request = http.CreateSubscription(queue_id=client.credentials.queue_id, event_types=types, attempt_budget=1)
+        print((await client.create_subscription(key(), request)).subscription_id)
+
+
+async def finish(outcome):
+    client = sdk.OrbitClient.from_environment(os.environ)
+    capability = sdk.Capability(handler="work", handler_version="v1", payload_version="v1")
+    worker = await client.dial_worker(sdk.new_worker_registration(client.credentials.queue_id, 1, [capability]))
+    await worker.capacity(key(), sequence=1, capacity=1, drain=False)
+    attempt = (await worker.next_assignment()).attempt
+    await worker.start(key(), attempt)
+    await worker.capacity(key(), sequence=2, capacity=0, drain=True)
+    report = {"result": '{"total":1.50}'} if outcome == "SUCCEEDED" else {"error_code": "BROKEN"}
+    await worker.finish(key(), sdk.Finish(attempt=attempt, outcome=sdk.Outcome(outcome), **report))
+    os._exit(0)
+
+
+async def hold(subscription):
+    async def never(_):
+        await asyncio.Event().wait()
+
+    await sdk.EventConsumer(sdk.OrbitClient.from_environment(os.environ), subscription, never).run()
+
+
+async def submit(payload):
+    async with sdk.OrbitClient.from_environment(os.environ) as client:
+        await client.submit("nobody", payload, key=key())
+
+
+def deliveries(subscription, state):
+    where = f"subscription_id = '{subscription}' AND state = '{state}'"
+    return sql(PLATFORM, f"SELECT delivery_id FROM deliveries WHERE {where} ORDER BY delivery_id")
+
+
+def expire(subscription, number):
+    """Spare the wait for the end of the leases. The node still changes the state."""
+    where = f"subscription_id = '{subscription}' AND state = 'LEASED'"
+
+    def expired():
+        try:
+            sql(PLATFORM, f"UPDATE deliveries SET lease_until = UTC_TIMESTAMP() WHERE {where}")
+        except pymysql.OperationalError as error:
+            # The node changes the same rows, and may lock them in another order.
+            if error.args[0] != ER.LOCK_DEADLOCK:
+                raise
+        return len(deliveries(subscription, "EXPIRED")) >= number and not deliveries(subscription, "LEASED")
+
+    until(expired, "expired deliveries")
+    return deliveries(subscription, "EXPIRED")
+
+
+def install(sh):
+    for line in ("orbit nonsense", "orbit-admin nonsense", "receiver nonsense", "orbit task show --nonsense"):
+        sh.start(line).wait()
+    sh("orbit task list # without settings")
+    sh("orbit serve # without settings", ORBIT_MYSQL_DSN=None)
+    sh("orbit-admin migrate # without settings", ORBIT_MYSQL_DSN=None)
+    sh("receiver init # without settings", ORBIT_RECEIVER_DSN=None)
+    sh("receiver consume # without settings")
+    sh("receiver doctor --json # without settings")
+    sh("receiver verify # without tables")
+    sh("orbit-admin migrate")
+    sh("orbit-admin bootstrap # without options")
+    schedules = " --schedule-access" if sh.has("orbit-admin bootstrap --schedule-access") else ""
+    sh.values["access"] = ACCESS + schedules
+    for comment in ("", " # the file exists"):
+        sh(f"orbit-admin bootstrap {SCOPE} $access --output $folder/credentials.json{comment}")
+    credentials = sh.folder / "credentials.json"
+    sh.values["queue"] = json.loads(credentials.read_text())["queue_id"]
+    sh.values["metrics"] = "--metrics 127.0.0.1:0" if sh.has("orbit serve --metrics") else ""
+    node = sh.start("orbit serve --listen 127.0.0.1:0 $metrics")
+    os.environ.update(ORBIT_URL=node["orbit_listening"], ORBIT_CREDENTIALS_FILE=str(credentials))
+    probe("node", os.environ["ORBIT_URL"].rpartition(":")[2])
+    if sh.values["metrics"]:
+        probe("node --metrics", node.says(LISTENING))
+    sh("receiver init")
+    sh("receiver init # again")
+    sh("receiver migrate --check")
+    sh("receiver migrate")
+    sh("receiver demo", RECEIVER_NAME="demo")
+    sh("receiver init --subscribe")
+    return node
+
+
+def tasks(sh):
+    for name, outcome in (("good", "SUCCEEDED"), ("bad", "FAILED"), ("unclear", "UNKNOWN")):
+        sh.values[name] = sh(f"orbit task submit work --payload '[1]' --key {name}")["task_id"]
+        done(sh.program(finish, outcome))
+    sh.values["idle"] = sh("orbit task submit nobody --payload '[1]'")["task_id"]
+    for name in ("good", "bad", "unclear", "idle", "unknown"):
+        sh(f"orbit task show ${name}")
+        sh(f"orbit task history ${name}")
+    sh("orbit task show $good --show-result --show-payload")
+    sh("orbit task show $good --json")
+    sh("orbit task show --key good")
+    sh("orbit task show no-id")
+    sh("orbit task list")
+    for state in ("waiting", "succeeded", "failed"):
+        sh(f"orbit task list --state {state}")
+    for name in ("good", "bad", "unclear"):
+        sh(f"orbit task submit work --payload '[1]' --key {name} --wait --show-result")
+    for name in ("good", "bad", "unclear", "unknown"):
+        sh(f"orbit task watch ${name} --show-result")
+    sh("orbit task submit work --payload '[2]' --key good")
+    sh("orbit task submit work --payload '[2'")
+    sh("orbit task submit work")
+    sh("orbit task submit nobody --payload 1 --priority 1 --concurrency-key one --latest-start 2100-01-01T00:00:00Z")
+    sh("orbit task submit nobody --payload 1 --label shop=north --delay 1h")
+    (sh.folder / "new").write_text('{"operation_key": "line", "payload": 1}\n')
+    (sh.folder / "taken").write_text('{"operation_key": "good", "payload": 1}\n')
+    sh("orbit task submit nobody --from $folder/new")
+    sh("orbit task submit nobody --from $folder/taken")
+    for name in ("idle", "good", "unknown"):
+        sh(f"orbit task cancel ${name}")
+    sh("orbit task retry $idle")
+    sh("orbit task retry $unclear")
+    sh("orbit task resolve $good --outcome failed --error-code BROKEN --evidence 1")
+    sh("""orbit task resolve $unclear --outcome failed --error-code BROKEN --evidence '{"asked": "bank"}'""")
+    sh("orbit task history $unclear --show-result --show-evidence")
+
+
+def queues(sh):
+    sh("orbit queue list")
+    sh("orbit queue show")
+    sh("orbit queue show $unknown")
+    sh("orbit queue pause")
+    sh("orbit queue resume")
+    sh("orbit queue limits --concurrency-limit 5 --start-limit 100 --start-window-ms 1000")
+    sh("orbit queue limits --none")
+
+
+def subscriptions(sh):
+    sh("orbit sub create --window 10 --attempts 3")
+    sh("orbit sub list")
+    for command in ("show", "pause", "resume", "deliveries"):
+        sh(f"orbit sub {command} $held")
+        sh(f"orbit sub {command} $unknown")
+    sh("orbit sub window $held 500")
+    held = sh.values["held"]
+    consumer = sh.program(hold, held)
+    until(lambda: not deliveries(held, "PENDING"), "leases")
+    sh.values["first"], sh.values["second"], *_ = expire(held, 2)
+    consumer.stop()
+    sh("orbit sub deliveries $held # expired")
+    sh("orbit sub grant $first --attempts 1")
+    sh("orbit sub grant $unknown --attempts 1")
+    sh("orbit sub discard $second")
+    sh("orbit sub grant-expired $held --attempts 1")
+
+
+def receiver(sh):
+    subscription = os.environ["ORBIT_SUBSCRIPTION_ID"] = sh.values["consumed"]
+    sql(INBOX, "CREATE TABLE results (state TEXT, error_code TEXT, result TEXT)")
+    if not sh.has("receiver quarantine list"):
+        running = sh.start("receiver consume")
+        until(lambda: len(deliveries(subscription, "ACKED")) == 5, "acknowledgements")
+        running.stop()
+        return
+
+    # Two views have their task's version from another event, so the real events are refused.
+    other = "f" * 32
+    for task in (sh.values["bad"], sh.values["idle"]):
+        [version] = sql(PLATFORM, f"SELECT version FROM tasks WHERE task_id = '{task}'")
+        view = f"'task-result-view', '{sh.values['queue']}', '{task}', {version}, '{other}', 'FAILED'"
+        sql(INBOX, f"INSERT INTO receiver_task_views VALUES ({view}, NULL, 1, NOW(), NOW())")
+    os.environ["RECEIVER_HANDLER"] = "shop:on_result"
+    running = sh.start("receiver consume --http 127.0.0.1:0")
+    sh.values["port"] = running.says(LISTENING)
+    until(lambda: len(deliveries(subscription, "ACKED")) == 3, "acknowledgements")
+    until(lambda: sql(INBOX, "SELECT COUNT(*) FROM receiver_quarantine") == [2], "refused events")
+    probe("receiver --http", sh.values["port"])
+    sh.values["refused"], sh.values["unwanted"] = expire(subscription, 2)
+    sh("receiver status --http 127.0.0.1:$port")
+    running.stop()
+    sh("receiver status # with problems")
+    sh("receiver verify --platform # with problems")
+    sh("receiver quarantine list")
+    sh("receiver quarantine expired")
+    sh("receiver quarantine show $refused --show-event")
+    sh("receiver quarantine show $unknown")
+    sh("receiver quarantine retry $refused # still refused")
+    sql(INBOX, f"DELETE FROM receiver_task_views WHERE last_event_id = '{other}'")
+    sh("receiver quarantine retry $refused $unwanted")
+    sh("receiver quarantine discard $unwanted --delivery")
+    sh("receiver quarantine discard $unknown")
+    sh("receiver quarantine grant --all --attempts 1")
+    running = sh.start("receiver consume")
+    until(lambda: len(deliveries(subscription, "ACKED")) == 4, "the granted delivery")
+    running.stop()
+    rows.extend(sql(INBOX, "SELECT CONCAT_WS(' ', state, error_code, result) AS one FROM results ORDER BY one"))
+
+    sh("receiver status")
+    sh("receiver status --json")
+    sh("receiver doctor")
+    sh("receiver doctor --json")
+    sh("receiver verify --platform")
+    for name in ("good", "bad", "unknown"):
+        sh(f"receiver show task ${name}")
+    sh("receiver show task $good --show-result")
+    sh("receiver show task --key good")
+    [sh.values["event"]] = sql(INBOX, "SELECT last_event_id FROM receiver_task_views WHERE state = 'SUCCEEDED'")
+    sh("receiver show event $event")
+    sh("receiver show event $event --show-result")
+    sh("receiver show event $unknown")
+    tail = sh.start("receiver tail")
+    tail.says(r"((?:.*event_id=.*\n){5})")
+    tail.stop()
+    sql(INBOX, "DELETE FROM receiver_task_views WHERE state = 'SUCCEEDED'")
+    sh("receiver verify # a view is missing")
+    sh("receiver rebuild-view --dry-run")
+    sh("receiver rebuild-view")
+    sh("receiver replay --missing --dry-run")
+    sh("receiver replay --all")
+    sh("receiver reprocess --run again --handler shop:nothing")
+    sh("receiver reprocess --run broken --handler shop:absent")
+    sh("receiver bind")
+    sh("orbit sub show $consumed")
+    sh("orbit sub deliveries $consumed")
+    sh("receiver prune --older-than 1d --dry-run")
+    sh("receiver prune --older-than 1d")
+    sh("receiver prune --older-than 1d --tasks # without its account")
+    for flag in (" --dry-run", ""):
+        sh(f"receiver prune --older-than 1d --tasks{flag}", ORBIT_RECEIVER_PRUNE_DSN=os.environ[INBOX])
+
+
+def worker(sh):
+    if sh.has("orbit worker"):
+        sh("orbit worker shop:absent")
+        running = sh.start("orbit worker shop:runner")
+        sh("orbit task submit echo --payload 1 --wait")
+        running.stop()
+    if hasattr(sdk.OrbitClient, "submit"):
+        payloads = ({True: 3}, {False: 3}, {None: 3}, {1: 3}, {1.5: 3})
+        accepted.extend(f"the payload {one}" for one in payloads if sh.program(submit, one).wait().code == 0)
+
+
+def schedules(sh):
+    # Its first turn is a year away, whatever the date is.
+    sh("orbit schedule create yearly nobody --every 365d --payload 1 --label shop=north")
+    sh("orbit schedule pause yearly")
+    sh("orbit schedule show yearly --show-payload")
+    sh("orbit schedule show absent")
+    sh("orbit schedule list")
+    sh("orbit schedule run yearly")
+    sh("orbit schedule resume yearly")
+    sh("orbit schedule update yearly --cron '0 0 29 2 *' --zone Asia/Shanghai")
+    sh("orbit schedule delete yearly")
+
+
+def administration(sh):
+    if not sh.has("orbit-admin credentials list"):
+        return
+    for kind in ("application", "namespace"):
+        sh(f"orbit-admin {kind} create other")
+        sh(f"orbit-admin {kind} list")
+    sh("orbit-admin queue create other --namespace other --environment test")
+    sh("orbit-admin queue create other --namespace absent --environment test")
+    sh("orbit-admin queue retention $queue --days 30")
+    sh("orbit-admin queue list")
+    sh("orbit-admin prune --dry-run")
+    sh("orbit-admin prune")
+    sh(f"orbit-admin credentials create {SCOPE} --output $folder/second.json")
+    *_, sh.values["credential"] = sql(PLATFORM, "SELECT credential_id FROM credentials ORDER BY created_at")
+    sh("orbit-admin credentials rotate $credential --keep-old-for 1h --output $folder/third.json")
+    sh("orbit-admin credentials list")
+    sh("orbit-admin credentials revoke $credential")
+    sh("orbit-admin credentials revoke $unknown")
+    sh("orbit-admin credentials list --all")
+    sh("orbit task list # revoked", ORBIT_CREDENTIALS_FILE=str(sh.folder / "second.json"))
+
+
+def main():
+    with Shell() as sh:
+        sh.values["unknown"] = "0" * 32
+        node = install(sh)
+        for name in ("held", "consumed"):
+            sh.values[name] = done(sh.program(subscribe))
+        for part in (tasks, queues, subscriptions, receiver, worker, schedules, administration):
+            part(sh)
+            if part.__name__ in sys.argv[1:]:
+                break
+        node.stop()
+        steps = {
+            line: {"command": sh.command_of(line), "code": one.code, "output": one.output, "log": one.log[-300:]}
+            for line, one in sh.steps.items()
+        }
+    print(json.dumps({"commands": list(sh.commands), "steps": steps, "accepted": accepted, "rows": rows}))
+
+
+main()

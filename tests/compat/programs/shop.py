@@ -1,0 +1,32 @@
+"""A user's worker and handlers."""
+
+from orbit.sdk import WorkerRunner
+
+runner = WorkerRunner()
+
+
+@runner.handler("echo", version="v1", payload_version="v1")
+async def echo(payload):
+    return payload
+
+
+async def on_result(transaction, event):
+    # A review's event is only passed if it arrives before that of its resolution, which nothing guarantees.
+    if event.state != "NEEDS_REVIEW":
+        await transaction.execute(
+            "INSERT INTO results VALUES (:state, :code, :result)",
+            {"state": event.state, "code": event.error_code, "result": event.result},
+        )
+
+
+async def picky(_transaction, event):
+    if event.key == "refused":
+        raise ValueError
+
+
+async def broken(_transaction, _event):
+    raise ValueError
+
+
+async def nothing(_transaction, _event):
+    pass
