@@ -25,7 +25,7 @@ def on_error(context: ExceptionContext) -> None:
 
 def _extend(error: Any) -> Any:
     # The object stays the same, because SQLAlchemy and other listeners already have it.
-    error.__class__ = _both(type(error))
+    error.__class__ = _both(error.__class__)
     error.errno = errno_of(error.orig)
     # Without a number, the driver has refused a value, such as NaN.
     error.kind = Kind.DATA if error.errno is None else classify(Stage.WORKING, error.errno)
@@ -39,7 +39,9 @@ def _both(original: type[DBAPIError]) -> type:
 
     def reduce(error: DBAPIError) -> tuple[object, ...]:
         # A pickle cannot name this class.
-        _, arguments, *state = original.__reduce__(error)
+        reduced = original.__reduce__(error)
+        assert isinstance(reduced, tuple)
+        _, arguments, *state = reduced
         return _restore, (original, arguments), *state
 
     members = {"__module__": original.__module__, "__reduce__": reduce}
