@@ -15,7 +15,7 @@ from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sandbox.node import Node
 from orbit.sandbox.stack import Sandbox, open_sandbox
 from orbit.sdk import OrbitClient
-from receiver.install import init
+from receiver.setup.install import init
 
 if TYPE_CHECKING:
     from collections import Counter

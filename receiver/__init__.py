@@ -1,16 +1,17 @@
 """The receiver: event -> store -> acknowledge. Task results from Orbit in your own MySQL, each exactly once.
 
-inbox/                       the two tables and the one transaction over them
-quarantine/                  the events that were refused, for a person to look at
-upkeep/                      changes of tables that already have data
-consume, demo                pass deliveries from the SDK to `inbox.settle`
-outage                       when to pause, and when to try the database again
-settings, startup, install   the checks before the first event, and the creation of the tables
-binding                      the name, database and handler that a subscription belongs to
-problems, page               what is wrong, and what a person sees in a browser
-service, testing             the receiver as a library, and the tests of handlers
-cli                          the commands
+service, testing    the receiver as a library, and the tests of handlers
+cli, commands/      the command line
+consume/            takes deliveries from Orbit, and acknowledges or releases them
+observe/            metrics, problems and the page
+repair/             replay, reprocess, verify and prune
+quarantine/         the events that were refused, for a person to look at
+setup/              the tables, the subscription, and the checks before the first event
+settings            the environment variables
+handler/            the user's function, and the SQLAlchemy objects that it gets
+inbox/              the two tables, the one transaction over them, and the queue in front of it
 
+Each imports only what stands below it, but `observe` and `repair` also use each other.
 It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. No other package imports it.
 """
 
@@ -20,20 +21,20 @@ from typing import TYPE_CHECKING
 __all__ = ["BindingRefused", "Event", "Receiver", "Transaction", "include_name", "metadata"]
 
 _MODULES = {
-    "BindingRefused": "receiver.binding",
+    "BindingRefused": "receiver.setup.binding",
     "Event": "orbit.protocol.events.event",
     "Receiver": "receiver.service",
-    "Transaction": "receiver.handler",
+    "Transaction": "receiver.handler.call",
     "include_name": "receiver.inbox.schema",
     "metadata": "receiver.inbox.schema",
 }
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.binding import BindingRefused
-    from receiver.handler import Transaction
+    from receiver.handler.call import Transaction
     from receiver.inbox.schema import include_name, metadata
     from receiver.service import Receiver
+    from receiver.setup.binding import BindingRefused
 else:
 
     def __getattr__(name: str) -> object:

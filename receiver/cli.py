@@ -35,18 +35,18 @@ from receiver.commands.show import show
 from receiver.commands.status import status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
-from receiver.consume import DRAIN_S
-from receiver.demo import Demo, demo
+from receiver.consume.demo import Demo, demo
+from receiver.consume.run import DRAIN_S
 from receiver.inbox.groups import GroupedStore
-from receiver.install import AlreadyInstalled, init
 from receiver.service import Receiver
 from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
-from receiver.subscribe import subscribe, window_advice
+from receiver.setup.install import AlreadyInstalled, init
+from receiver.setup.subscribe import subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.runtime.monitor import Address
-    from receiver.consume import ServePage
+    from receiver.consume.run import ServePage
     from receiver.settings import ConsumeSettings, Settings
 
 STOP_S: Final = 5.0
@@ -191,7 +191,7 @@ def _page(address: Address) -> ServePage:
     """Return what serves the page. Ends the process with 2 if it may not be served there, or the extra is missing."""
     access = read_settings(lambda variables: read_access(address, variables, "RECEIVER_PAGE_TOKEN"))
     try:
-        return partial(load_extra("receiver.page.views:page", "web"), access)
+        return partial(load_extra("receiver.observe.page.views:page", "web"), access)
     except MissingExtra as error:
         fail(f"--page {error}", USAGE)
 

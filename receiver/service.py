@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.shutdown import Shutdown
-from receiver.consume import consume
-from receiver.failures import EXPECTED, sentence
+from receiver.commands.errors import EXPECTED, sentence
+from receiver.consume.run import consume
 from receiver.inbox.groups import GroupedStore
 from receiver.settings import from_arguments, warn_of_exposure
 
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
     from orbit.runtime.monitor import Address
     from orbit.sdk import Credentials
-    from receiver.consume import ServePage
-    from receiver.handler import OnResult
-    from receiver.monitor import Monitor
+    from receiver.consume.run import ServePage
+    from receiver.handler.call import OnResult
+    from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)

@@ -37,7 +37,7 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
-from receiver.handler import VARIABLE, OnResult, call_handler, load_handler, unsuitable
+from receiver.handler.call import VARIABLE, OnResult, call_handler, load_handler, unsuitable
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:

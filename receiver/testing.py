@@ -14,15 +14,15 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.usercode.results import Unfit, payload_of
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.policy import CALL_S
 from receiver.inbox.store import Store
-from receiver.install import AlreadyInstalled, init
 from receiver.settings import DEFAULT_NAME, check_handler
+from receiver.setup.install import AlreadyInstalled, init
 
 if TYPE_CHECKING:
-    from receiver.handler import OnResult
+    from receiver.handler.call import OnResult
 
 __all__ = ["Outcome", "apply", "make_event"]
 

@@ -17,7 +17,7 @@ from bench.harness.agent import serve
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
 from orbit.mysql.pool import LanePool
-from receiver.handler import Transaction, call_handler
+from receiver.handler.call import Transaction, call_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX

@@ -1,7 +1,7 @@
 """The handler of `receiver consume` in benchmarks: one row for each result."""
 
 from orbit.protocol.events.event import Event
-from receiver.handler import Transaction
+from receiver.handler.call import Transaction
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:

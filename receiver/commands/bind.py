@@ -14,13 +14,13 @@ from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
-from receiver.binding import OLDER_NODE, rebind
 from receiver.commands.run import read_settings, run, say
-from receiver.consume import find_subscription
+from receiver.consume.run import find_subscription
 from receiver.inbox.store import Store
+from receiver.repair.prune.pruned import note_pruned
 from receiver.settings import load_consume
-from receiver.startup import CALL_S, check_at_start
-from receiver.upkeep.pruned import note_pruned
+from receiver.setup.binding import OLDER_NODE, rebind
+from receiver.setup.startup import CALL_S, check_at_start
 
 if TYPE_CHECKING:
     from orbit.sdk import Binding

@@ -18,16 +18,16 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
 from orbit.terminal.printer import json_option
-from receiver.binding import UNNOTICED, BindingRefused, check_binding
-from receiver.checks import advice
+from receiver.commands.errors import EXPECTED, sentence
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
-from receiver.consume import find_subscription
-from receiver.failures import EXPECTED, sentence
+from receiver.consume.run import find_subscription
 from receiver.inbox.store import Store
-from receiver.problems import NO_QUARANTINE
+from receiver.observe.problems import NO_QUARANTINE
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
-from receiver.startup import (
+from receiver.setup import advice
+from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
+from receiver.setup.startup import (
     CALL_S,
     MIGRATE,
     USE_INNODB,

@@ -8,8 +8,8 @@ from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
 from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
 from receiver.settings import load_dsn, warn_of_exposure
-from receiver.upkeep.migrate import STEPS
-from receiver.upkeep.migrate import migrate as run_steps
+from receiver.setup.migrate import STEPS
+from receiver.setup.migrate import migrate as run_steps
 
 
 @click.command(epilog=examples("receiver migrate --check", "receiver migrate"))

@@ -13,13 +13,13 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
-from receiver.checks.reading import Reader
 from receiver.commands.progress import progress
 from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
+from receiver.repair.prune.horizon import read_horizon
+from receiver.repair.prune.prune import Pruned, Pruner
+from receiver.repair.verify.reading import Reader
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure
-from receiver.startup import check_again
-from receiver.upkeep.horizon import read_horizon
-from receiver.upkeep.prune import Pruned, Pruner
+from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
     from datetime import datetime

@@ -19,20 +19,20 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.backlog import PAGE, expired_deliveries
-from receiver.binding import check_binding
 from receiver.commands.looking import damage, document, looking
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
-from receiver.consume import NOT_AVAILABLE
+from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed
 from receiver.inbox.settle import Undecided
 from receiver.inbox.store import Store
+from receiver.observe.backlog import PAGE, expired_deliveries
 from receiver.quarantine.refusal import different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
 from receiver.settings import load, load_consume
-from receiver.startup import check_again, check_at_start
+from receiver.setup.binding import check_binding
+from receiver.setup.startup import check_again, check_at_start
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Coroutine, Sequence

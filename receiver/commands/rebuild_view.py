@@ -1,4 +1,4 @@
-"""`receiver rebuild-view`: repair views from the inbox. `receiver.checks.rebuild` says why it can run at any time."""
+"""`receiver rebuild-view`: repair views from the inbox. `verify.rebuild` says why it can run at any time."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.checks.reading import Reader
-from receiver.checks.rebuild import rebuild
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
+from receiver.repair.verify.reading import Reader
+from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure
-from receiver.startup import check_again
+from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

@@ -19,14 +19,14 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.binding import BindingRefused, bind, check_binding
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, fail, log_level_option, read_settings, run, say
-from receiver.consume import find_subscription
+from receiver.consume.run import find_subscription
 from receiver.inbox.store import Store
-from receiver.replay import Replayed, Selection, replaying
+from receiver.repair.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure
-from receiver.startup import check_handler_tables, database_checks
+from receiver.setup.binding import BindingRefused, bind, check_binding
+from receiver.setup.startup import check_handler_tables, database_checks
 
 if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings

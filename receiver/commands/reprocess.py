@@ -18,16 +18,16 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
-from receiver.checks.reading import Reader
 from receiver.commands.progress import progress
 from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
-from receiver.handler import VARIABLE, OnResult, load_handler
+from receiver.handler.call import VARIABLE, OnResult, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
-from receiver.reprocess.index import Index
-from receiver.reprocess.run import BUDGET_S, Position, ReprocessRefused, Run
+from receiver.repair.reprocess.index import Index
+from receiver.repair.reprocess.run import BUDGET_S, Position, ReprocessRefused, Run
+from receiver.repair.verify.reading import Reader
 from receiver.settings import load, warn_of_exposure
-from receiver.startup import check_again
+from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
     from receiver.settings import Settings

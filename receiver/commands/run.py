@@ -11,7 +11,7 @@ from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
-from receiver.failures import EXPECTED, sentence
+from receiver.commands.errors import EXPECTED, sentence
 from receiver.settings import DSN_VARIABLE, WRONG
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from orbit.terminal.lines import shown, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.looking import EVENT_FIRST, ID_IN_TEXT, damage, document, looking, members_of
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
-from receiver.find import Told, by_key, told_by
 from receiver.inbox.body import Body, body_of
+from receiver.observe.find import Told, by_key, told_by
 from receiver.settings import load
 
 if TYPE_CHECKING:

@@ -20,17 +20,17 @@ from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.examples import examples
 from orbit.terminal.options import AddressOption
 from orbit.terminal.printer import Printer, json_option
-from receiver.backlog import read_backlog
+from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, read_settings, run, say
-from receiver.failures import sentence
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
-from receiver.loss.check import LossCheck, NodeTooOld
-from receiver.problems import NO_QUARANTINE, problems
+from receiver.observe.backlog import read_backlog
+from receiver.observe.problems import NO_QUARANTINE, problems
+from receiver.observe.tally import Tally
 from receiver.quarantine.rows import Quarantine
+from receiver.repair.loss.check import LossCheck, NodeTooOld
 from receiver.settings import load_consume
-from receiver.startup import look_at_quarantine
-from receiver.tally import Tally
+from receiver.setup.startup import look_at_quarantine
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -1,4 +1,4 @@
-"""`receiver verify`: check everything that is stored. `receiver.checks.examine` says why it can run at any time."""
+"""`receiver verify`: check everything that is stored. `verify.examine` says why it can run at any time."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
 from orbit.terminal.printer import json_option
-from receiver.checks.examine import examine
-from receiver.checks.platform import compare
-from receiver.checks.reading import Reader
-from receiver.checks.rules import Fault, Problem, Scope
 from receiver.commands.progress import clear_line, progress
 from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
-from receiver.consume import find_subscription
-from receiver.loss.check import LossCheck
+from receiver.consume.run import find_subscription
+from receiver.repair.loss.check import LossCheck
+from receiver.repair.verify.examine import examine
+from receiver.repair.verify.platform import compare
+from receiver.repair.verify.reading import Reader
+from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.settings import load_consume, load_dsn, warn_of_exposure
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.mysql.dsn import DSN
-    from receiver.checks.rules import Refused
+    from receiver.repair.verify.rules import Refused
     from receiver.settings import ConsumeSettings
 
 

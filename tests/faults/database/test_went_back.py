@@ -12,9 +12,9 @@ from orbit.mysql.lane import Lane
 from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
-from receiver.install import init
-from receiver.loss.check import LossCheck
-from receiver.upkeep.pruned import note_pruned
+from receiver.repair.loss.check import LossCheck
+from receiver.repair.prune.pruned import note_pruned
+from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.database.admin import named_rows as sql
 from tests.support.database.dump import dump, events_in, restore

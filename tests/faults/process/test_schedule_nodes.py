@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.mysql.dsn import DSN
-    from receiver.handler import Transaction
+    from receiver.handler.call import Transaction
     from tests.support.receiver.bench import Bench
 
 WAIT_S = 90.0

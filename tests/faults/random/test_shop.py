@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.store import Store
 from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations

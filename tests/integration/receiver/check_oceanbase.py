@@ -6,8 +6,8 @@ import pymysql
 import pytest
 
 from orbit.server.run.startup import UnfitServer, check_server_of
-from receiver.startup import DatabaseRefused, check_at_start
-from receiver.upkeep.migrate import migrate
+from receiver.setup.migrate import migrate
+from receiver.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
 
 RULE = "enable_early_lock_release"

@@ -11,7 +11,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import EventConsumer
-from receiver.demo import Demo, DemoFailed, demo
+from receiver.consume.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
 from receiver.settings import load
 from tests.support.database.admin import named_rows

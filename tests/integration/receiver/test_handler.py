@@ -16,7 +16,7 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.runtime.settings import SettingsError
 from receiver import Receiver
-from receiver.handler import OnResult, call_handler, load_handler
+from receiver.handler.call import OnResult, call_handler, load_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, HandlerFailed
 from tests.support.receiver import business
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from orbit.sdk import Event
-    from receiver.handler import Transaction
+    from receiver.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
 
 HANDLER = "tests.support.receiver.business:on_result"

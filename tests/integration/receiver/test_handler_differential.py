@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import registry
 
 from orbit.sandbox import mysql_server
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.store import Store
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.generated import MOMENTS, TEXTS, Application

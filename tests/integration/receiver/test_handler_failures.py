@@ -13,7 +13,7 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.settle import settle

@@ -16,10 +16,10 @@ from sqlalchemy.schema import CreateTable
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
-from receiver.startup import DatabaseRefused, other_time_zone
+from receiver.setup.startup import DatabaseRefused, other_time_zone
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 

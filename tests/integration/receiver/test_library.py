@@ -16,7 +16,7 @@ from starlette.applications import Starlette
 from orbit.protocol.limits import Limits
 from orbit.sdk import Credentials, HTTPError, InvalidConfiguration, OrbitError
 from receiver import Receiver
-from receiver.startup import DatabaseRefused
+from receiver.setup.startup import DatabaseRefused
 from receiver.testing import apply, make_event
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials, running_node

@@ -8,14 +8,14 @@ import pytest
 
 from orbit.mysql.statement import Statement
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.checks.reading import Reader
-from receiver.checks.rebuild import rebuild
 from receiver.commands.status import collect
 from receiver.commands.tail import Tail
 from receiver.inbox.look import Look
 from receiver.inbox.store import Store
-from receiver.reprocess.index import Index
-from receiver.reprocess.run import Run
+from receiver.repair.reprocess.index import Index
+from receiver.repair.reprocess.run import Run
+from receiver.repair.verify.reading import Reader
+from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_consume
 from receiver.testing import make_event
 from tests.support.database import admin

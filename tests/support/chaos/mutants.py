@@ -19,9 +19,9 @@ from orbit.launch import run_command
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted, Stage, classify
 from orbit.runtime.logs import configure_logging, get_logger
-from receiver import consume, startup
 from receiver.cli import run_consume
-from receiver.deliveries import Receiver
+from receiver.consume import run as consume
+from receiver.consume.deliveries import Receiver
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied
 from receiver.inbox.policy import CALL_S
@@ -29,6 +29,7 @@ from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import INSERT_INBOX, SELECT_RECORDED
 from receiver.inbox.store import Store
 from receiver.settings import load_consume, load_dsn
+from receiver.setup import startup
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

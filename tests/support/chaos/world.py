@@ -17,7 +17,7 @@ from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES, MySQLServer, mysql_server
 from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient
 from orbit.server.records.migrate import migrate
-from receiver.install import init
+from receiver.setup.install import init
 from tests.support.chaos import shop
 from tests.support.chaos.history import Told
 from tests.support.database.servers import receiver_accounts

@@ -14,7 +14,7 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.store import Store
-from receiver.install import init
+from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.company import STRANGER, InCompany

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from orbit.sdk import Event
-    from receiver.handler import Transaction
+    from receiver.handler.call import Transaction
 
 TABLE = "CREATE TABLE orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(32) NOT NULL, results INT NOT NULL DEFAULT 1)"
 

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
+from receiver.repair.prune import prune
 from receiver.settings import load_dsn
-from receiver.upkeep import migrate, prune
-from receiver.upkeep.migrate import STEPS, Step
+from receiver.setup import migrate
+from receiver.setup.migrate import STEPS, Step
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE
 

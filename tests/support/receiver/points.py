@@ -21,7 +21,7 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume, run_demo
-from receiver.demo import Demo
+from receiver.consume.demo import Demo
 from receiver.inbox.groups import GroupedStore
 from receiver.inbox.policy import CALL_S
 from receiver.settings import load, load_consume

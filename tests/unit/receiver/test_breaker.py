@@ -1,7 +1,7 @@
 """When a handler counts as broken for all events."""
 
-from receiver.breaker import Breaker
 from receiver.inbox.policy import IN_HAND_HANDLED
+from receiver.observe.breaker import Breaker
 from tests.support.wire.events import an_event
 
 

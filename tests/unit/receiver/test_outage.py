@@ -11,8 +11,8 @@ import pytest
 from orbit.mysql.checks.server import Problem
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from receiver.inbox.policy import probe_delay
-from receiver.outage import Outage
-from receiver.startup import DatabaseRefused
+from receiver.observe.outage import Outage
+from receiver.setup.startup import DatabaseRefused
 from tests.support.wire.events import an_event
 
 OPEN = NotCommitted(1205, Kind.RETRY, Stage.WORKING)

@@ -9,7 +9,7 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
-from receiver.replay import replay_missing
+from receiver.repair.replay import replay_missing
 from receiver.settings import load_consume
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from receiver.handler import call_handler
+from receiver.handler.call import call_handler
 from receiver.inbox.body import without_result
 from receiver.inbox.store import Store
 from receiver.testing import make_event

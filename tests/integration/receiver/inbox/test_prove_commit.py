@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
-from receiver.startup import database_checks
+from receiver.setup.startup import database_checks
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.bench import PATIENT, Bench
 from tests.support.timeouts import timing_out

@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError
-from receiver.failures import sentence
+from receiver.commands.errors import sentence
 
 
 def test_a_missing_permission_is_named() -> None:

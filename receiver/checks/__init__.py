@@ -1,8 +1,0 @@
-"""Find out what is wrong with the tables, the server and the settings of a receiver, and repair views from the inbox.
-
-rules                       no I/O: what a row of the inbox says about itself and about the view of its task
-reading                     both tables, page by page
-examine, platform           find problems in the tables, and results that Orbit has but the inbox does not
-rebuild                     write events of the inbox to views that do not fit them
-advice                      no I/O: what to do about each problem that prevents a start
-"""

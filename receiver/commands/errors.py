@@ -1,0 +1,73 @@
+"""The errors that end a receiver or a command, and what to tell a person about them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind
+from orbit.protocol.errors import ErrorCode
+from orbit.runtime.monitor import CannotListen
+from orbit.runtime.settings import SettingsError
+from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
+from orbit.terminal.lines import printable
+from receiver.consume.demo import DemoFailed
+from receiver.consume.run import SubscriptionRefused
+from receiver.inbox.look import TooLarge
+from receiver.repair.prune.prune import PruneRefused
+from receiver.repair.replay import ReplayRefused
+from receiver.repair.reprocess.run import ReprocessRefused
+from receiver.settings import DSN_VARIABLE
+from receiver.setup.binding import BindingRefused
+from receiver.setup.install import InstallRefused
+from receiver.setup.migrate import MigrationRefused
+from receiver.setup.startup import DatabaseRefused
+
+EXPECTED: Final = (
+    DatabaseError,
+    OrbitError,
+    DemoFailed,
+    InstallRefused,
+    MigrationRefused,
+    PruneRefused,
+    ReplayRefused,
+    ReprocessRefused,
+    BindingRefused,
+    DatabaseRefused,
+    SubscriptionRefused,
+    SettingsError,
+    CannotListen,
+    TooLarge,
+)
+"""Errors whose messages come from this project, so they are safe to print: they contain no rows and no secrets."""
+
+_HINTS: Final[dict[str, str]] = {
+    ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
+    ErrorCode.PERMISSION_DENIED: "the credential's permissions and queue",
+    ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, and the ids that you gave to the command",
+}
+
+
+def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
+    """Return the message with the side that failed, and the setting to check, if the error indicates one.
+
+    `variable` has the DSN of the database that was used.
+    """
+    if isinstance(error, DatabaseError):
+        if str(error) == error.reason:  # it already says what to do
+            return f"{error} (the database in {variable})"
+        if error.errno == NO_SUCH_TABLE:
+            return (
+                f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"
+                " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
+            )
+        hint = "; check account, privileges, TLS and the server's settings" if error.kind is Kind.CONFIGURATION else ""
+        return f"{error}, from the database in {variable}{hint}"
+    if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
+        look_at = _HINTS.get(error.code)
+        # For a refused credential, it names the permission that is missing.
+        said = error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
+        reason = "" if said is None else f": {printable(said)}"
+        return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if look_at is None else f"; check {look_at}")
+    if isinstance(error, InvalidResponse):
+        return f"{error.reason}; check ORBIT_URL, and the proxies in front of Orbit"
+    return f"{error} (Orbit at ORBIT_URL)" if isinstance(error, TransportError) else str(error)

@@ -1,0 +1,233 @@
+"""The pages for monitoring a running receiver: `/metrics`, `/livez` and `/readyz`.
+
+docs/metrics.md explains each metric and each check.
+"""
+
+from __future__ import annotations
+
+from importlib.metadata import version
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import BUDGET_SPENT, DatabaseError, Kind
+from orbit.runtime import metrics
+from orbit.runtime.monitor import alive, health
+from orbit.runtime.recent import Recent
+from receiver.inbox.outcome import Outcome
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Iterator
+
+    from prometheus_client.metrics_core import Metric
+
+    from orbit.mysql.pool import LanePool
+    from orbit.runtime.monitor import Page, Pages
+    from orbit.sdk import EventConsumer
+    from receiver.inbox.store import Store
+    from receiver.observe.outage import Outage
+    from receiver.observe.tally import Tally
+    from receiver.quarantine.keeper import Keeper
+    from receiver.quarantine.rows import Quarantine
+    from receiver.repair.loss.watch import LossWatch
+
+ANSWER_S: Final = 2.0
+"""The database must answer within this time."""
+
+ASK_EVERY_S: Final = 1.0
+"""The database is asked at most this often, however many requests there are."""
+
+LOOK_UP: Final = 64
+
+COUNT_EVERY_S: Final = 10.0
+"""The events in the quarantine are counted at most this often."""
+
+_PROBLEMS: Final = {
+    Kind.BACK_OFF: "the server is overloaded, or has no space",
+    Kind.CONFIGURATION: "the account lacks a privilege, or a setting of the server is wrong",
+    Kind.DEFECT: "a table or a column is missing",
+}
+
+
+class Monitor:
+    """Reads the parts of a receiver. It changes none of them, except that it settles events in doubt."""
+
+    def __init__(
+        self,
+        *,
+        consumer: EventConsumer,
+        store: Store,
+        quarantine: Quarantine,
+        keeper: Keeper,
+        lanes: LanePool,
+        outage: Outage,
+        tally: Tally,
+        draining: asyncio.Event,
+        loss: LossWatch | None = None,
+    ) -> None:
+        self.consumer = consumer
+        self._store = store
+        self._quarantine = quarantine
+        self._keeper = keeper
+        self._lanes = lanes
+        self.hosts = lanes.hosts
+        """What the receiver's connections know about the database's primary."""
+        self._outage = outage
+        self.tally = tally
+        self._loss = loss
+        self._draining = draining
+        self._database = Recent(self._ask, every_s=ASK_EVERY_S)
+        self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
+
+    @property
+    def pages(self) -> Pages:
+        """The pages by path."""
+        return {"/metrics": self.metrics, "/livez": alive, "/readyz": self.ready}
+
+    @property
+    def missing(self) -> int | None:
+        """At least so many acknowledged events are not stored. None if this is not known."""
+        return None if self._loss is None else self._loss.missing
+
+    async def close(self) -> None:
+        """End a question to the database that is under way."""
+        await self._database.close()
+        await self._quarantined.close()
+
+    async def checks(self) -> dict[str, str | None]:
+        """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
+        database = await self._database.get()
+        failure = self._outage.breaker.failure
+        away = self._outage.lasts
+        return {
+            "database": database,
+            "orbit": None if self.consumer.connected else "not connected",
+            "outage": "events cannot be stored; the database is tested until they can" if away else None,
+            "handler": None if failure is None else f"your handler fails: {failure}",
+            "draining": "the receiver is about to stop" if self._draining.is_set() else None,
+        }
+
+    async def ready(self) -> Page:
+        """Answer 200 if there are no problems, otherwise 503 with them."""
+        return health(await self.checks())
+
+    async def metrics(self) -> Page:
+        """Answer with the current values."""
+        if self.tally.doubts:
+            await self._database.get()
+        return metrics.page(self._collect(await self.quarantined()))
+
+    async def quarantined(self) -> int | None:
+        """Return how many refused events wait for a person, or None if the database does not tell."""
+        return None if self._outage.lasts else await self._quarantined.get()
+
+    async def _ask(self) -> str | None:
+        """Return why the database cannot be used, or None. Settle the events in doubt, or not stored yet, that it has.
+
+        A row that can be read is committed, so its event needs no further delivery to be sure of.
+        """
+        try:
+            asked = [*self.tally.in_doubt(LOOK_UP), *self.tally.failed]
+            self.tally.recorded(*await self._store.recorded(asked, budget_s=ANSWER_S))
+        except DatabaseError as error:
+            if error.reason == BUDGET_SPENT:
+                return f"no answer within {ANSWER_S:.0f} s"
+            number = "" if error.errno is None else f" (error {error.errno})"
+            return error.reason or _PROBLEMS.get(error.kind, "no answer") + number
+        return None
+
+    async def _count(self) -> int | None:
+        """Count the refused events that wait for a person, or return None if the database does not tell."""
+        try:
+            return await self._quarantine.count_open(budget_s=ANSWER_S)
+        except DatabaseError:
+            return None
+
+    def _collect(self, waiting: int | None) -> Iterator[Metric]:
+        counts, tally, load = self.consumer.counts, self.tally, self._lanes.load
+        yield metrics.counter(
+            "receiver_events_total",
+            "Events by outcome.",
+            {str(outcome): tally.outcomes[outcome] for outcome in Outcome},
+            "outcome",
+        )
+        yield metrics.gauge(
+            "receiver_recent_events",
+            "Events of the last 15 minutes, by whether they were stored.",
+            {"stored": tally.lately.stored, "not_stored": tally.lately.others},
+            "result",
+        )
+        yield metrics.histogram(
+            "receiver_event_age_seconds", "Time from the change of a task to the COMMIT of its event.", tally.ages
+        )
+        yield metrics.histogram(
+            "receiver_apply_duration_seconds", "Time from taking an event to its COMMIT.", tally.durations
+        )
+        yield metrics.gauge(
+            "receiver_last_applied_timestamp_seconds",
+            "When an event last updated a view, in Unix time; 0 if none has since the start.",
+            tally.last_applied,
+        )
+        yield metrics.counter(
+            "receiver_last_attempts_total",
+            "Events that were not stored in their last attempt, so that the platform gives them up.",
+            tally.last_attempts,
+        )
+        yield metrics.histogram(
+            "receiver_attempts_left",
+            "Attempts that were left when an event was not stored.",
+            tally.attempts_left,
+        )
+        if self.missing is not None:
+            yield metrics.gauge(
+                "receiver_missing_events", "At least so many acknowledged events are not stored.", self.missing
+            )
+        if waiting is not None:
+            yield metrics.gauge(
+                "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", waiting
+            )
+        yield metrics.counter(
+            "receiver_quarantine_failures_total",
+            "Refused events that could not be written to the quarantine.",
+            self._keeper.failed,
+        )
+        yield metrics.counter(
+            "receiver_commits_total", "Transactions that the database confirmed.", self._lanes.tally.committed
+        )
+        yield metrics.counter(
+            "receiver_commit_unconfirmed_total", "COMMITs that got no answer.", self._lanes.tally.unconfirmed
+        )
+        yield metrics.gauge(
+            "receiver_unconfirmed_events", "Events of which it is unknown whether they are stored.", tally.doubts
+        )
+        yield metrics.gauge(
+            "receiver_oldest_unconfirmed_seconds",
+            "For how long the oldest of them has been in doubt; 0 without any.",
+            tally.oldest_doubt_s,
+        )
+        yield metrics.gauge(
+            "receiver_inflight_events",
+            "Deliveries in hand: waiting for a place, being stored, or being acknowledged.",
+            {"waiting": counts.waiting, "storing": counts.running, "acknowledging": counts.pending},
+            "state",
+        )
+        yield metrics.counter(
+            "receiver_acks_total",
+            "Acknowledgements by the platform's answer.",
+            {"accepted": counts.acknowledged, "refused": counts.refused},
+            "result",
+        )
+        yield metrics.counter(
+            "receiver_released_total", "Deliveries given back without losing an attempt.", counts.released
+        )
+        yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
+        yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
+        stuck = self._outage.lasts or self._outage.breaker.failure is not None
+        yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", stuck)
+        yield metrics.gauge(
+            "receiver_db_pool_connections",
+            "Places for database connections, by use.",
+            {"writing": load.writing, "reading": load.reading, "free": load.free},
+            "state",
+        )
+        yield metrics.counter("receiver_db_connects_total", "Database connections opened.", self._lanes.tally.opened)
+        yield metrics.gauge("receiver_build_info", "1, with the version.", {version("result-inbox"): 1}, "version")

@@ -1,0 +1,154 @@
+"""Read what the pages show. The database and Orbit are asked rarely, however many people look."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.pool import LanePool
+from orbit.runtime.recent import Recent
+from orbit.sdk import OrbitError
+from receiver.inbox.look import Look, TooLarge
+from receiver.observe.backlog import Backlog, read_backlog
+from receiver.quarantine.rows import Quarantine
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from orbit.sdk import OrbitClient
+    from receiver.inbox.look import StoredEvent, Tables
+    from receiver.observe.monitor import Monitor
+    from receiver.quarantine.rows import Entry
+    from receiver.settings import ConsumeSettings
+
+ANSWER_S: Final = 2.0
+"""The database and Orbit must answer within this time."""
+FIND_S: Final = 4.0
+"""Everything about one id must be found within this time."""
+DATABASE_EVERY_S: Final = 4.0
+ORBIT_EVERY_S: Final = 10.0
+EVENTS: Final = 12
+REFUSED: Final = 20
+"""So many events of the quarantine are shown."""
+PERIOD: Final = timedelta(minutes=15)
+PERIODS: Final = 96
+COUNTING_S: Final = 0.5
+"""A request does not begin to count more periods after this time. The next one continues."""
+RECOUNT_S: Final = 30.0
+SETTLED: Final = timedelta(minutes=1)
+"""After this time, no event is added to a period: a transaction is shorter."""
+
+
+class Stored(NamedTuple):
+    """What the database has. `events` are the newest ones, or None if it has too many to find them.
+
+    `refused` are events of the quarantine that wait for a person, or None if there is no quarantine.
+    """
+
+    tables: Tables
+    events: list[StoredEvent] | None
+    oldest: datetime | None
+    day: Day | None
+    refused: list[Entry] | None
+
+
+class Day(NamedTuple):
+    """The number of events stored in each quarter of an hour, for 24 hours. None: not counted yet."""
+
+    begin: datetime
+    counts: list[int | None]
+
+
+class Facts:
+    """Knows what a running receiver, its database and Orbit say. `look` is for single rows."""
+
+    def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
+        self.settings = settings
+        self.monitor = monitor
+        self._client = client
+        # Connections of its own, so that people who look never take one from the events.
+        self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts)
+        self.look = Look(self._lanes, **settings.scope, budget_s=ANSWER_S)
+        self.quarantine = Quarantine(self._lanes, **settings.scope)
+        self._counted: dict[datetime, int] = {}
+        self._partial: set[datetime] = set()  # periods that could still get events when they were counted
+        self._recount_at = 0.0
+        self._stored = Recent(self._ask_database, every_s=DATABASE_EVERY_S)
+        self._backlog = Recent(self._ask_orbit, every_s=ORBIT_EVERY_S)
+
+    async def close(self) -> None:
+        """End the questions that are under way, and close the connections."""
+        await self._stored.close()
+        await self._backlog.close()
+        await self._lanes.close()
+
+    async def read(self) -> tuple[dict[str, str | None], Stored | str, Backlog | str]:
+        """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
+        return await asyncio.gather(self.monitor.checks(), self._stored.get(), self._backlog.get())
+
+    async def refused(self) -> list[Entry] | None:
+        """Return the events of the quarantine as in `Stored`. None also if the database does not answer."""
+        stored = await self._stored.get()
+        return None if isinstance(stored, str) else stored.refused
+
+    async def _ask_orbit(self) -> Backlog | str:
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                return await read_backlog(self._client, self.settings.subscription_id)
+        except OrbitError as error:
+            return str(error)
+        except TimeoutError:
+            return f"no answer within {ANSWER_S:.0f} s"
+
+    async def _ask_database(self) -> Stored | str:
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                stored = await self._read_tables()
+        except DatabaseError as error:
+            return str(error)
+        except TimeoutError:
+            return f"no answer within {ANSWER_S:.0f} s"
+        if isinstance(stored, str) or not stored.tables.indexed:
+            return stored
+        return stored._replace(day=await self._day(stored.tables.now))
+
+    async def _read_tables(self) -> Stored | str:
+        tables = await self.look.tables()
+        if "receiver_inbox" not in tables.sizes:
+            return "the table receiver_inbox does not exist"
+        refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
+        try:
+            if tables.searchable:
+                events = await self.look.older(tables.now + PERIOD, "", EVENTS)
+                oldest, _ = await self.look.times()
+                return Stored(tables, events, oldest, None, refused)
+        except TooLarge:
+            pass  # more rows than MySQL has estimated
+        return Stored(tables, None, None, None, refused)
+
+    async def _day(self, now: datetime) -> Day:
+        """Count the events of the last day. A period is counted now and then, and a last time when it is over."""
+        current = now.replace(minute=now.minute // 15 * 15, second=0, microsecond=0)
+        begins = [current - place * PERIOD for place in range(PERIODS)]
+        clock = time.monotonic
+        if clock() >= self._recount_at:
+            self._counted = {begin: n for begin, n in self._counted.items() if begin not in self._partial}
+            self._partial.clear()
+            self._recount_at = clock() + RECOUNT_S
+        missing = [begin for begin in begins if begin not in self._counted]
+        half, stop, batch = clock() + COUNTING_S / 2, clock() + COUNTING_S, 1
+        # With few events, many periods are counted at a time.
+        while missing and clock() < stop:
+            asked, missing = missing[:batch], missing[batch:]
+            try:
+                counts = await self.look.stored([(begin, begin + PERIOD) for begin in asked])
+            except (DatabaseError, TooLarge):
+                break
+            self._counted |= dict(zip(asked, counts, strict=True))
+            self._partial |= {begin for begin in asked if now <= begin + PERIOD + SETTLED}
+            batch *= 2 if clock() < half else 1
+        self._counted = {begin: count for begin, count in self._counted.items() if begin >= begins[-1]}
+        return Day(begins[-1], [self._counted.get(begin) for begin in reversed(begins)])

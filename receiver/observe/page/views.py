@@ -1,0 +1,250 @@
+"""The pages: an overview, older events, and everything about one id."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import time
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit.mysql.errors import DatabaseError
+from orbit.page.charts import Bar, Chart, chart
+from orbit.page.search import parse_search
+from orbit.page.site import Content, Site
+from orbit.page.words import moment
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import format_time, parse_id, parse_time
+from receiver.inbox.body import body_of
+from receiver.inbox.event_sql import INDEX
+from receiver.inbox.look import TooLarge
+from receiver.inbox.outcome import Outcome
+from receiver.observe.find import Told, by_key, last_told, told_by
+from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts
+from receiver.observe.problems import problems
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+
+    from orbit.page.access import Access
+    from orbit.runtime.monitor import Address, Request
+    from orbit.sdk import OrbitClient
+    from receiver.inbox.look import StoredEvent
+    from receiver.observe.monitor import Monitor
+    from receiver.observe.tally import Periods, Tally
+    from receiver.quarantine.rows import Entry
+    from receiver.settings import ConsumeSettings
+
+PAGE: Final = 50
+
+
+class Row(NamedTuple):
+    """An event in a list."""
+
+    stored: StoredEvent
+    told: Told
+
+
+class RefusedRow(NamedTuple):
+    """A refused event in a list. `delivery_id` is its key in the quarantine, if it is there."""
+
+    at: datetime
+    outcome: Outcome
+    reason: str
+    times: int
+    event_id: str | None
+    task_id: str | None
+    delivery_id: str | None
+
+
+@asynccontextmanager
+async def page(
+    access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
+) -> AsyncIterator[Address]:
+    """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
+    facts = Facts(settings, client, monitor)
+    try:
+        async with Pages(facts, client).site(access).served() as bound:
+            yield bound
+    finally:
+        await facts.close()
+
+
+class Pages:
+    """Fills the templates."""
+
+    def __init__(self, facts: Facts, client: OrbitClient) -> None:
+        self._client = client
+        self._facts = facts
+
+    def site(self, access: Access) -> Site:
+        """Return the site with all pages."""
+        return Site("receiver.observe.page", {"/": self.overview, "/events": self.events, "/find": self.find}, access)
+
+    async def overview(self, _: Request) -> Content:
+        """Show what is wrong, what happens, and the newest events."""
+        facts, tally = self._facts, self._facts.monitor.tally
+        checks, stored, backlog = await facts.read()
+        known = None if isinstance(stored, str) else stored
+        wrong = problems(
+            checks,
+            stored if isinstance(stored, str) else None,
+            backlog,
+            tally,
+            facts.settings.subscription_id,
+            quarantined=None if known is None or known.refused is None else await self._count(known.refused),
+            missing=facts.monitor.missing,
+            only_failed=known is not None and all(one.reason is Outcome.HANDLER_FAILED for one in known.refused or ()),
+        )
+        return self._content(
+            "overview.html",
+            problems=wrong,
+            now=time.time(),
+            counts=facts.monitor.consumer.counts,
+            tally=tally,
+            checks=checks,
+            backlog=None if isinstance(backlog, str) else backlog,
+            stored=known,
+            charts=[
+                _of_process("Last 15 minutes", tally, tally.quarter, begin="15 min ago", unit="15 s"),
+                _of_inbox(known.day)
+                if known is not None and known.day is not None
+                else _of_process("Last 24 hours, since the start", tally, tally.day, begin="24 h ago", unit="15 min"),
+            ],
+            refused=_refused(tally, None if known is None else known.refused),
+            events=None if known is None or known.events is None else [_row(one) for one in known.events],
+            index=INDEX,
+            ids={
+                "Receiver": facts.settings.consumer_name,
+                "Queue": facts.settings.credentials.queue_id,
+                "Subscription": facts.settings.subscription_id,
+            },
+        )
+
+    async def _count(self, refused: Sequence[Entry]) -> int:
+        """Return how many events wait in the quarantine. `refused` are the first of them."""
+        count = len(refused)
+        return count if count < REFUSED else max(count, await self._facts.monitor.quarantined() or 0)
+
+    async def events(self, request: Request) -> Content:
+        """List the events before a position."""
+        try:
+            at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
+            event_id = parse_id(request.query.get("id"), "id")
+        except InvalidValue as error:
+            return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
+        try:
+            found = await self._facts.look.older(at, event_id, PAGE + 1)
+        except TooLarge as error:
+            return self._content("wrong.html", reason=str(error))
+        except DatabaseError as error:
+            return self._content("wrong.html", reason=f"The database does not answer: {error}")
+        rows = [_row(one) for one in found[:PAGE]]
+        return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
+
+    async def find(self, request: Request) -> Content:
+        """Show the task and the event with an id or a key. With `text`, also the result and the stored text."""
+        look = self._facts.look
+        try:
+            key, as_id = parse_search(request.query.get("id", ""))
+            wanted = as_id or key
+            async with asyncio.timeout(FIND_S):
+                view, event = await look.view(wanted), await look.event(wanted)
+                refused = _refused(self._facts.monitor.tally, await self._facts.refused())
+                about = None if view is None else await last_told(look, view)
+                if view is None and event is None and (keyed := await self._keyed(key, maybe_id=as_id is not None)):
+                    return self._content("keyed.html", key=key, events=keyed)
+        except TooLarge as error:
+            return self._content("wrong.html", reason=str(error))
+        except InvalidValue as error:
+            return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
+        except (DatabaseError, TimeoutError) as error:
+            return self._content("wrong.html", reason=f"The database does not answer: {error}".rstrip(": "))
+        status = HTTPStatus.NOT_FOUND if view is None and event is None else HTTPStatus.OK
+        return self._content(
+            "found.html",
+            status,
+            id=wanted,
+            view=view,
+            about=about,
+            arguments=as_id or f"--key {shlex.quote(key)}",
+            event=None if event is None else _row(event),
+            body=None if event is None else body_of(event.event, event.sha256),
+            text="text" in request.query,
+            refused=[one for one in refused if wanted in (one.event_id, one.task_id, one.delivery_id)],
+        )
+
+    async def _keyed(self, key: str, *, maybe_id: bool) -> list[Row]:
+        try:
+            return [_row(one) for one in reversed(await by_key(self._facts.look, self._client, key))]
+        except TooLarge:
+            if maybe_id:  # the quarantine may know it
+                return []
+            raise
+
+    def _content(self, template: str, status: HTTPStatus = HTTPStatus.OK, **values: Any) -> Content:
+        return Content(template, {"name": self._facts.settings.consumer_name, "position": position, **values}, status)
+
+
+def position(event: StoredEvent) -> str:
+    """Return the place of an event in the list, for the link to older ones."""
+    return f"at={format_time(event.accepted_at)}&id={event.event_id}"
+
+
+def _row(stored: StoredEvent) -> Row:
+    return Row(stored, told_by(stored))
+
+
+def _refused(tally: Tally, quarantined: Sequence[Entry] | None) -> list[RefusedRow]:
+    """Return the refused events that wait for a person, the last ones first.
+
+    If there is a quarantine, it knows better than this process: another one may have stored or discarded them.
+    """
+    kept = {one.event_id for one in quarantined or ()}
+    rows = [
+        RefusedRow(
+            at=datetime.fromtimestamp(one.at, UTC),
+            outcome=one.outcome,
+            reason=one.reason,
+            times=one.times,
+            event_id=one.event_id,
+            task_id=one.task_id,
+            delivery_id=None,
+        )
+        for one in tally.refused.values()
+        if quarantined is None or (one.outcome is Outcome.HANDLER_FAILED and one.event_id not in kept)
+    ]
+    rows += [
+        RefusedRow(
+            at=one.last_seen_at.replace(tzinfo=UTC),
+            outcome=one.reason,
+            reason=one.detail,
+            times=one.times_seen,
+            event_id=one.event_id,
+            task_id=one.task_id,
+            delivery_id=one.delivery_id,
+        )
+        for one in quarantined or ()
+    ]
+    return sorted(rows, key=lambda one: one.at, reverse=True)
+
+
+def _of_process(title: str, tally: Tally, periods: Periods, *, begin: str, unit: str) -> Chart:
+    """Draw what this process has counted. The last period has only begun."""
+    counts = periods.counts(time.monotonic(), tally.totals)
+    now = datetime.now(UTC)
+    first = now - timedelta(seconds=periods.length_s * len(counts))
+    bars = [
+        Bar(good, bad, f"{first + place * timedelta(seconds=periods.length_s):%H:%M:%S}")
+        for place, (good, bad) in enumerate(counts)
+    ]
+    return chart(title, bars, begin=begin, unit=unit)
+
+
+def _of_inbox(day: Day) -> Chart:
+    """Draw what all receivers with this name have stored."""
+    bars = [Bar(count or 0, 0, f"{day.begin + place * PERIOD:%H:%M}") for place, count in enumerate(day.counts)]
+    title = "Last 24 hours, all receivers" + (" (still counting)" if None in day.counts else "")
+    return chart(title, bars, begin="24 h ago", unit="15 min")

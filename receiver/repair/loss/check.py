@@ -1,0 +1,148 @@
+"""Find events that were acknowledged and are not stored.
+
+A checkpoint says that everything acknowledged before it is stored, so only what is new must be compared with Orbit. It
+commits in the transaction that has seen those rows. If the database goes back, the checkpoint goes back with it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.protocol.http.acknowledged import Checkpoint
+from orbit.sdk import HTTPError
+from receiver.inbox import event_sql, state, view_sql
+from receiver.inbox.access import Rows, if_migrated
+from receiver.quarantine.rows import Quarantine
+from receiver.repair.loss.frozen import frozen
+from receiver.repair.prune.pruned import pruned_until
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.protocol.http.acknowledged import AcknowledgedPage
+    from orbit.sdk import OrbitClient
+
+CALL_S: Final = 10.0
+
+
+class NodeTooOld(Exception):
+    """The node cannot list what was acknowledged."""
+
+
+class _Checked(msgspec.Struct, frozen=True):
+    """`newest` has time and id of the last row that was seen. It shows if the inbox went back without this value."""
+
+    checkpoint: Checkpoint = Checkpoint()
+    newest: str = ""
+
+
+class _Moved(Exception):
+    """The checkpoint has changed meanwhile: another receiver was faster, or the database went back."""
+
+
+class LossCheck:
+    """Compares the inbox with one subscription. Any number of processes can do so at once."""
+
+    def __init__(
+        self, client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
+    ) -> None:
+        self._client = client
+        self._lanes = lanes
+        self._scope = scope
+        self._subscription_id = subscription_id
+        self._name = f"checked:{subscription_id}"
+
+    async def missing(self, *, advance: bool = False) -> list[str]:
+        """Return the missing events of the first page that has any.
+
+        With `advance`, move the checkpoint, and leave all but one page of recent events to the next call.
+        Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed.
+        Safe to cancel and to repeat.
+        """
+        while True:
+            checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Checked()
+            try:
+                return await self._since(checked, advance=advance)
+            except _Moved:
+                continue
+
+    async def unwanted(self, event_ids: list[str]) -> set[str]:
+        """Return those of these events that a person has pruned or discarded. A replay leaves them out too."""
+        if not event_ids:
+            return set()
+        found = await Quarantine(self._lanes, **self._scope).discarded() & {*event_ids}
+        if until := await if_migrated(self._lanes.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S)):
+            async for event in frozen(self._client, self._subscription_id, event_ids):
+                if event.occurred_at <= until:
+                    found.add(event.event_id)
+        return found
+
+    async def in_views(self, event_ids: list[str]) -> bool:
+        """Return whether a view has one of these events."""
+        task_ids = [event.task_id async for event in frozen(self._client, self._subscription_id, event_ids)]
+        rows = await Rows(self._lanes, self._scope, CALL_S).fetch(view_sql.LAST_EVENTS, task_ids=task_ids)
+        return not {event_id for event_id, _ in rows}.isdisjoint(event_ids)
+
+    async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:
+        place = checked.checkpoint
+        while True:
+            page = await self._page(place)
+            save = advance and place == checked.checkpoint and page.checkpoint != place
+            missing, checked = await self._compare(checked, page, save=save)
+            if unwanted := await self.unwanted(missing):
+                page = msgspec.structs.replace(page, event_ids=[one for one in page.event_ids if one not in unwanted])
+                missing, checked = await self._compare(checked, page, save=save)
+            if missing or page.next is msgspec.UNSET or (advance and page.recent):
+                return missing
+            place = page.next
+
+    async def _page(self, since: Checkpoint) -> AcknowledgedPage:
+        try:
+            return await self._client.list_acknowledged(self._subscription_id, since)
+        except HTTPError as error:
+            if error.status not in {404, 405}:
+                raise
+        await self._client.get_subscription(self._subscription_id)  # raises if this is what was not found
+        raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
+
+    async def _compare(self, checked: _Checked, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Checked]:
+        async def work(tx: Transaction) -> tuple[list[str], _Checked]:
+            given = self._given(page.event_ids)
+            ((count, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, given)
+            if save and await self._load(tx, lock=True) != checked:
+                raise _Moved
+            if count < len(page.event_ids):
+                return [event_id for (event_id,) in await tx.fetch(event_sql.MISSING, given)], checked
+            if not save:
+                return [], checked
+            moved = _Checked(page.checkpoint, max(checked.newest, newest or ""))
+            await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
+            return [], moved
+
+        if not page.event_ids and not save:
+            return [], checked
+        return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
+
+    async def _load(self, tx: Transaction, *, lock: bool = False) -> _Checked:
+        try:
+            checked = msgspec.json.decode(
+                await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Checked
+            )
+        except msgspec.DecodeError:
+            return _Checked()
+        return checked if await self._holds(tx, checked) else _Checked()
+
+    async def _holds(self, tx: Transaction, checked: _Checked) -> bool:
+        if not checked.newest:
+            return True
+        ((_, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, self._given([checked.newest.rpartition(" ")[2]]))
+        return bool(newest == checked.newest)
+
+    def _given(self, event_ids: list[str]) -> dict[str, str]:
+        return {**self._scope, "event_ids": msgspec.json.encode(event_ids).decode()}

@@ -1,0 +1,71 @@
+"""Ask Orbit which events it can still deliver. Before `receiver prune` removes anything, it must know this."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.json.values import parse_time
+from orbit.sdk import DeliveryState
+from receiver.observe.backlog import delivery_pages
+from receiver.repair.prune.prune import PruneRefused
+
+if TYPE_CHECKING:
+    from orbit.sdk import DeliveryRecord, OrbitClient
+
+MARGIN: Final = timedelta(hours=1)
+"""The clocks of the two databases may differ by so much."""
+
+
+class Horizon(NamedTuple):
+    """What Orbit can still deliver to any subscription of the queue.
+
+    `pending` is the time of the oldest event that nobody has acknowledged yet and that Orbit delivers by itself.
+    `given` are the events that a consumer has now, or that a person can have delivered again. `oldest` is the time of
+    the oldest event that Orbit has at all. Times are None if there is no such event.
+    """
+
+    pending: datetime | None
+    given: frozenset[str]
+    oldest: datetime | None
+
+
+async def read_horizon(client: OrbitClient) -> Horizon:
+    """Ask for all subscriptions of the application on its queue. Safe to cancel.
+
+    Raises OrbitError, and PruneRefused without any subscription: the events then came through those of another
+    application, and only that can ask about them.
+    """
+    subscriptions = (await client.list_subscriptions()).subscriptions
+    if not subscriptions:
+        raise PruneRefused("Orbit has no subscription for these credentials; use those of `receiver consume`")
+    found = [await _of_one(client, one.subscription_id) for one in subscriptions]
+    return Horizon(
+        pending=min((one.pending for one in found if one.pending is not None), default=None),
+        given=frozenset().union(*(one.given for one in found)),
+        oldest=min((one.oldest for one in found if one.oldest is not None), default=None),
+    )
+
+
+async def _of_one(client: OrbitClient, subscription_id: str) -> Horizon:
+    oldest, pending, leased, expired = await asyncio.gather(
+        client.list_deliveries(subscription_id, limit=1),
+        client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
+        _all(client, subscription_id, DeliveryState.LEASED),
+        _all(client, subscription_id, DeliveryState.EXPIRED),
+    )
+    return Horizon(
+        pending=_first(pending.deliveries),
+        given=frozenset(one.event_id for one in (*leased, *expired)),
+        oldest=_first(oldest.deliveries),
+    )
+
+
+async def _all(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
+    """Read all deliveries in this state. The subscription's window limits their number."""
+    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
+
+
+def _first(deliveries: list[DeliveryRecord]) -> datetime | None:
+    return parse_time(deliveries[0].created_at, "created_at") - MARGIN if deliveries else None

@@ -1,0 +1,222 @@
+"""Remove the results of old events, or the rows of old tasks, while receivers write to the same tables.
+
+Both work in small transactions in the order of the keys, as receivers do. After each, they pause as long as it took, so
+that receivers have at least half of the database's time. If the process dies, what was committed is done, and the next
+run does the rest.
+
+Every transaction first takes a named lock. It belongs to the connection, so a connection that has it gets it again, and
+another process never works at the same time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.mysql.times import LaneTimes
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_any_time
+from receiver.inbox import event_sql, state, view_sql
+from receiver.inbox.access import Rows, again
+from receiver.inbox.body import Body, body_of, without_result
+from receiver.inbox.look import SIZES
+from receiver.quarantine import rows as quarantine
+from receiver.repair.prune.pruned import note_pruned
+from receiver.repair.prune.removal import OldEvent, OldView, removable
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+    from datetime import datetime, timedelta
+    from typing import Self
+
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Asked, Transaction
+
+PAGE: Final = 1000
+BATCH: Final = 100
+BATCH_BYTES: Final = 1024 * 1024
+"""A transaction has at most so many events, and so much text unless it has only one."""
+
+_TIMES: Final = LaneTimes(statement_s=60.0)
+_TRIES: Final = 10
+_PAUSE_S: Final = 1.0
+
+_LOCK: Final = Statement("SELECT GET_LOCK(CONCAT('receiver-prune-', LEFT(SHA2(DATABASE(), 256), 32)), 0)")
+
+
+class PruneRefused(Exception):
+    """Nothing can be removed now. The message says why."""
+
+
+class Pruned(NamedTuple):
+    """What was removed, or would be: the number of events and of views, and by how much the texts are shorter."""
+
+    events: int = 0
+    saved_bytes: int = 0
+    views: int = 0
+
+    def plus(self, other: Pruned) -> Pruned:
+        """Return the sum."""
+        return Pruned(*(one + another for one, another in zip(self, other, strict=True)))
+
+
+class _TaskOf(msgspec.Struct):
+    task_id: str
+    occurred_at: str
+
+
+_task_of: Final = msgspec.json.Decoder(_TaskOf)
+
+
+class Pruner:
+    """Removes what is old from the rows of one consumer and queue. Use it as a context.
+
+    `progress` is called with the number of rows that were looked at. All methods raise PruneRefused, NotCommitted and
+    CommitUnconfirmed. They are safe to cancel and to repeat.
+
+    `state_dsn` is an account that may write `receiver_state`, because the one that deletes need not have INSERT.
+    """
+
+    def __init__(
+        self,
+        dsn: DSN,
+        *,
+        consumer_name: str,
+        queue_id: str,
+        progress: Callable[[int], object] = lambda _: None,
+        state_dsn: DSN | None = None,
+    ) -> None:
+        self._lane = Lane(dsn, _TIMES, name="receiver-prune")
+        self._state = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
+        self._has_state = False
+        self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._rows = Rows(self._lane, self._scope, _TIMES.statement_s, _TRIES)
+        self._progress = progress
+        self._quarantine = False  # an older receiver has no table for refused events
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.gather(self._lane.close(), self._state.close())
+
+    async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
+        """Return the time so long ago by the clock of the database, but not after `horizon`. Both are in UTC."""
+        ((now,),) = await self._rows.fetch(event_sql.NOW)
+        found: datetime = now - older_than
+        return found if horizon is None else min(found, horizon.replace(tzinfo=None))
+
+    async def has_events(self) -> bool:
+        """Return whether the database has any events of this consumer and queue."""
+        return bool(await self._rows.fetch(event_sql.ANY))
+
+    async def results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> Pruned:
+        """Remove the results of events that were stored before this time, except some events."""
+        pruned = Pruned()
+        async for event_ids in self._batches(before, without, every=False):
+            work = partial(self._shorten, event_ids=event_ids, dry_run=dry_run)
+            pruned = pruned.plus(await self._run(work, dry_run=dry_run))
+        return pruned
+
+    async def _shorten(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> Pruned:
+        done = Pruned()
+        writes: list[Asked] = []
+        for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
+            # A text that was changed stays as it is, so that `receiver verify` still finds it.
+            shorter = without_result(text) if body_of(text, sha256) is Body.WHOLE else None
+            if shorter is not None:
+                key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
+                writes.append((event_sql.SHORTEN, {**key, "event": shorter}))
+                done = done.plus(Pruned(1, len(text.encode()) - len(shorter.encode())))
+        if writes and not dry_run:
+            await tx.together(*writes)
+        return done
+
+    async def tasks(self, before: datetime, *, dry_run: bool) -> Pruned:
+        """Remove all rows of tasks that have not changed since this time. The account needs the privilege DELETE.
+
+        After a task with several events, another pass is needed. With `dry_run`, the number is that of the first pass.
+
+        Tasks with a refused event that waits for a person stay, because that is compared with what is stored. Refused
+        events that were stored later go with their task. Otherwise, they would seem to wait, and could be stored twice.
+        """
+        pruned = Pruned()
+        self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
+        self._has_state = await again(partial(state.usable, self._state), _TRIES) is None
+        while True:
+            found = Pruned()
+            async for event_ids in self._batches(before, (), every=True):
+                work = partial(self._remove, event_ids=event_ids, before=before, dry_run=dry_run)
+                found = found.plus(await self._run(work, dry_run=dry_run))
+            pruned = pruned.plus(found)
+            if dry_run or not found.events:
+                return pruned
+
+    async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> Pruned:
+        refused = await tx.fetch(quarantine.OPEN_IDS, self._scope) if self._quarantine else []
+        contested = {one for row in refused for one in row[2:]}
+        events = []
+        times: dict[str, datetime] = {}
+        for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**self._scope, "event_ids": event_ids}):
+            try:
+                said = _task_of.decode(text)
+                event = OldEvent(event_id, said.task_id, bool(applied))
+                times[event_id], _ = parse_any_time(said.occurred_at, "occurred_at")
+            except (msgspec.MsgspecError, InvalidValue):
+                continue  # no receiver has written this
+            if contested.isdisjoint({event.event_id, event.task_id}):
+                events.append(event)
+        if not events:
+            return Pruned()
+        task_ids = sorted({event.task_id for event in events})
+        rows = await tx.fetch(view_sql.LOCK_OLD, {**self._scope, "before": before, "task_ids": task_ids})
+        removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
+        if not dry_run:
+            if removal.events and self._has_state:
+                # This commits first, so a replay never sees the rows gone without it.
+                note = partial(note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
+                await self._state.run(note, budget_s=_TIMES.statement_s)
+            for task_id, count in removal.counts.items():
+                await tx.execute(view_sql.SET_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
+            if removal.events:
+                await tx.execute(event_sql.REMOVE, {**self._scope, "event_ids": removal.events})
+                if self._quarantine:
+                    await tx.execute(quarantine.FORGET, {**self._scope, "ids": removal.events})
+            if removal.views:
+                await tx.execute(view_sql.REMOVE, {**self._scope, "task_ids": removal.views})
+        return Pruned(len(removal.events), 0, len(removal.views))
+
+    async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
+        """Find events that are due, in groups for one transaction each."""
+        async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
+            batch: list[str] = []
+            size_bytes = 0
+            for event_id, length in rows:
+                if length is None or event_id in without:
+                    continue
+                if batch and (len(batch) == BATCH or size_bytes + length > BATCH_BYTES):
+                    yield batch
+                    batch, size_bytes = [], 0
+                batch.append(event_id)
+                size_bytes += length
+            if batch:
+                yield batch
+            self._progress(len(rows))
+
+    async def _run(self, work: Callable[[Transaction], Awaitable[Pruned]], *, dry_run: bool) -> Pruned:
+        async def locked(tx: Transaction) -> Pruned:
+            if await tx.fetch(_LOCK) != [(1,)]:
+                raise PruneRefused("another `receiver prune` of this database is running; wait until it has ended")
+            return await work(tx)
+
+        begun = time.monotonic()
+        begin = self._lane.read if dry_run else self._lane.run
+        done: Pruned = await again(lambda: begin(locked, budget_s=_TIMES.statement_s), _TRIES)
+        await asyncio.sleep(min(time.monotonic() - begun, _PAUSE_S))
+        return done

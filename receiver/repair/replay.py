@@ -1,0 +1,287 @@
+"""Read frozen events from Orbit, and store those that the inbox lacks as if they had just arrived.
+
+Orbit first lists ids, so stored results never cross the network. Skipping these only saves work: for every other event
+the store decides, also if a receiver stores it at the same moment. No position is kept; the next run finds the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import UNSET
+
+from orbit.mysql.errors import NotCommitted, Stage
+from orbit.mysql.pool import LanePool
+from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from orbit.protocol.http.replay import READ_MAX, ReplaySource
+from orbit.protocol.json.values import parse_time
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger
+from orbit.sdk import HTTPError
+from orbit.sdk.http.waiting import patiently
+from receiver.inbox import state
+from receiver.inbox.groups import GroupedStore, NoTurn
+from receiver.inbox.outcome import Applied, EventRefused, Outcome
+from receiver.inbox.policy import CALL_S
+from receiver.inbox.settle import Settling, Undecided
+from receiver.inbox.store import Store, Verdict
+from receiver.quarantine.refusal import Refused
+from receiver.quarantine.rows import Quarantine, QuarantineFull
+from receiver.repair.prune.pruned import pruned_until
+from receiver.setup.binding import admit
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+    from datetime import datetime
+    from typing import Any
+
+    from orbit.protocol.http.replay import ReplayEntry, ReplayPage
+    from orbit.sdk import OrbitClient
+    from receiver.settings import ConsumeSettings
+
+TRANSACTIONS: Final = 4
+FIRST_READ: Final = 64
+PATIENCE_S: Final = 30.0
+"""So long one request or one event is tried again."""
+
+_log: Final = get_logger(__name__)
+
+
+class ReplayRefused(Exception):
+    """Nothing can be replayed. The message says why."""
+
+
+class Selection(NamedTuple):
+    """Which events are wanted. By default, all that were acknowledged."""
+
+    source: ReplaySource = ReplaySource.ACKNOWLEDGED
+    since: datetime | None = None
+    task_id: str | None = None
+
+
+@dataclass(slots=True)
+class Replayed:
+    """What a replay has found and done. `missing` counts the events that were to be stored.
+
+    Orbit's retention has removed tasks that finished up to `removed_until`.
+    """
+
+    listed: int = 0
+    missing: int = 0
+    applied: int = 0
+    stale: int = 0
+    duplicate: int = 0
+    pruned: int = 0
+    discarded: int = 0
+    refused: int = 0
+    gone: int = 0
+    removed_until: datetime | None = None
+
+
+async def replay_missing(client: OrbitClient, settings: ConsumeSettings) -> Replayed:
+    """Store all that was acknowledged and is not stored. The caller has checked the binding. See `Replay`."""
+    async with replaying(client, settings) as replay:
+        await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
+        return replay.counts
+
+
+@asynccontextmanager
+async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIterator[Replay]:
+    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay."""
+    async with (
+        LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
+        LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
+        AsyncExitStack() as stack,
+    ):
+        if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
+            lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
+        store = GroupedStore(lanes, **settings.for_store)
+        stack.push_async_callback(store.close, within_s=0)
+        yield Replay(client, settings.subscription_id, store, aside, settings.scope)
+
+
+class Replay:
+    """Replays events of one subscription. Refused ones go into the quarantine, and the rest goes on.
+
+    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    """
+
+    def __init__(
+        self, client: OrbitClient, subscription_id: str, store: GroupedStore, aside: LanePool, scope: dict[str, str]
+    ) -> None:
+        self._client = client
+        self._subscription_id = subscription_id
+        self._store = store
+        self._aside = aside
+        self._scope = scope
+        self._inbox = Store(aside, **scope, on_result=None)
+        self._quarantine = Quarantine(aside, **scope)
+        self._never = asyncio.Event()
+        self._read_size = FIRST_READ
+        self.counts = Replayed()
+
+    async def page(self, selection: Selection, after: str | None = None) -> ReplayPage:
+        """Ask Orbit for a page of ids."""
+        ask = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
+        try:
+            page = await patiently(ask, PATIENCE_S)
+        except HTTPError as error:
+            if error.code != ErrorCode.NOT_FOUND:
+                raise
+            await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
+            raise ReplayRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
+        if page.removed_until is not UNSET:
+            self.counts.removed_until = parse_time(page.removed_until, "removed_until")
+        return page
+
+    async def run(
+        self,
+        selection: Selection,
+        first: ReplayPage,
+        *,
+        dry_run: bool,
+        progress: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """Replay from the `first` page on. The steps of `progress` add up to about its `total`."""
+        has_state = await state.usable(self._aside) is None
+        if not has_state and not dry_run and selection.source is ReplaySource.EARLIER:
+            # No delivery keeps `prune --tasks` from removing these, and it could not record that it has.
+            raise ReplayRefused(
+                "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
+                " the account use it. `receiver replay --missing` works without it"
+            )
+        discarded = await self._quarantine.discarded()
+        ahead: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
+
+        async def fetch() -> None:
+            page = first
+            while True:
+                missing = await self._missing(page.entries, discarded, has_state=has_state)
+                progress(page.examined if dry_run else max(0, page.examined - len(missing)))
+                while missing and not dry_run:
+                    texts = await self._texts(missing)
+                    await ahead.put(list(zip(missing, texts, strict=False)))
+                    missing = missing[len(texts) :]
+                if page.next is UNSET:
+                    break
+                page = await self.page(selection, page.next)
+            await ahead.put(None)
+
+        async def store() -> None:
+            while (batch := await ahead.get()) is not None:
+                await self._store_batch(batch)
+                progress(len(batch))
+
+        await _together([fetch(), store()])
+
+    async def _missing(self, entries: list[ReplayEntry], discarded: set[str], *, has_state: bool) -> list[ReplayEntry]:
+        stored = await self._inbox.recorded([one.event_id for one in entries])
+        # Only after the inbox: a prune records its time before it removes rows.
+        until = await self._aside.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S) if has_state else None
+        missing = []
+        for entry in entries:
+            if entry.event_id in stored:
+                self.counts.duplicate += 1
+            elif entry.event_id in discarded:
+                self.counts.discarded += 1
+            elif until is not None and parse_time(entry.occurred_at, "occurred_at") <= until:
+                self.counts.pruned += 1
+            else:
+                missing.append(entry)
+        self.counts.listed += len(entries)
+        self.counts.missing += len(missing)
+        return missing
+
+    async def _texts(self, entries: list[ReplayEntry]) -> list[str | None]:
+        ids = [one.event_id for one in entries[: self._read_size]]
+        answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), PATIENCE_S)
+        # Orbit measures every event that it is asked for, so ask for not many more than fit.
+        fitted = len(answer.texts)
+        self._read_size = min(READ_MAX, 2 * fitted if fitted < len(ids) else max(self._read_size, 2 * fitted))
+        return answer.texts
+
+    async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]]) -> None:
+        events = []
+        for entry, text in batch:
+            if text is None:
+                self.counts.gone += 1
+                continue
+            try:
+                events.append((entry, Event.parse(text.encode())))
+            except (InvalidJSON, InvalidValue) as error:
+                await self._refuse(entry, text, Outcome.INVALID, error)
+        for wave in zip_longest(*_chains(events)):
+            left = [one for one in wave if one is not None]
+            while left:
+                left = await self._store_set(left)
+
+    async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+        """Store or refuse events. Return those that only waited behind others."""
+        verdicts: dict[int, Verdict] = {}
+        await Settling(
+            self._store,
+            [event for _, event in events],
+            lambda positions, verdict: verdicts.update(dict.fromkeys(positions, verdict)),
+            lease_until=lease_clock.now() + PATIENCE_S,
+            draining=self._never,
+        ).run()
+        left = []
+        for position, verdict in verdicts.items():
+            match verdict:
+                case Applied(outcome=outcome):
+                    self.counts.duplicate += outcome is Outcome.DUPLICATE
+                    self.counts.applied += outcome is Outcome.APPLIED
+                    self.counts.stale += outcome is Outcome.STALE
+                case EventRefused():
+                    await self._refuse(*events[position], verdict.outcome, verdict)
+                case Undecided(failure=NoTurn(stage=Stage.OPENING)):  # not a lock that stays
+                    left.append(events[position])
+                case Undecided(outcome=Outcome.INVALID):
+                    await self._refuse(*events[position], verdict.outcome, verdict.failure)
+                case _:
+                    raise verdict.failure if isinstance(verdict, Undecided) else verdict
+        return left
+
+    async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
+        refused = Refused.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)
+        self.counts.refused += 1
+        kept = True
+        try:
+            await self._quarantine.keep(refused)
+        except (QuarantineFull, NotCommitted):
+            kept = False  # Orbit still has it, and the next replay finds it
+        _log.error(
+            "replayed event refused",
+            outcome=str(outcome),
+            event_id=entry.event_id,
+            task_id=refused.task_id,
+            reason=refused.detail,
+            quarantined=kept,
+        )
+
+
+def _chains(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[ReplayEntry, Event]]]:
+    """Group what must be stored in order: the events of one task and of its manual retries."""
+    roots: dict[str, str] = {}
+    chains: dict[str, list[tuple[ReplayEntry, Event]]] = {}
+    for entry, event in events:
+        origin = event.retry_of or event.task_id
+        root = roots.setdefault(event.task_id, roots.get(origin, origin))
+        chains.setdefault(root, []).append((entry, event))
+    return iter(chains.values())
+
+
+async def _together(works: Iterable[Coroutine[Any, Any, None]]) -> None:
+    """Run all. The first error ends the others, and is raised as it is."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            for work in works:
+                group.create_task(work)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None

@@ -1,0 +1,108 @@
+"""Find every row of the two tables that does not fit the others, also while receivers write to them.
+
+A running receiver causes no findings. An event and its view are committed together, a receiver deletes no rows, and a
+view only goes forward. So what is read later can be newer, but not older:
+
+- A page of events is read first, and then the views of its tasks. These have at least the versions of the events.
+- A view and its last event come from one SELECT, which sees one state of both tables.
+- Events are counted for views that have the same count before and after. So none was applied meanwhile.
+- `receiver prune --tasks` removes an event together with its view. So an event without a view is looked up again.
+
+Only `receiver rebuild-view` and changes by hand can cause a finding that is already repaired.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from receiver.repair.verify.balance import Balance
+from receiver.repair.verify.reading import PAGE
+from receiver.repair.verify.rules import Fault, Problem, View, judge
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+    from receiver.repair.verify.reading import Reader
+    from receiver.repair.verify.rules import Scope, Stored
+
+COUNTED: Final = 20_000
+"""For so many tasks the events are counted at a time. If there are more, the inbox is read again."""
+
+
+async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> AsyncIterator[list[Fault]]:
+    """Find all problems of one scope. The faults of one list are about rows that were read together.
+
+    Both tables are read once, and for each event its view. Only views that do not seem to fit are read again, with what
+    belongs to them. Raises NotCommitted.
+    """
+    events, last = Balance(), Balance()
+    async for page in reader.each_view(scope):
+        for view in page:
+            events.add(view.task_id, -view.applied_events)
+            last.add(view.task_id + view.last_event_id, -1)
+    async for stored in reader.each_event(scope):
+        views = await reader.views_of(scope, {one.content.task_id for one in stored if one.content})
+        yield await _still(reader, scope, [fault for one in stored if (fault := judge(one, views)) is not None])
+        for task_id in _applied(stored):
+            events.add(task_id, 1)
+        for one in stored:
+            view_of = None if one.content is None else views.get(one.content.task_id)
+            if view_of is not None and view_of.last_event_id == one.event_id:
+                last.add(view_of.task_id + one.event_id, 1)
+    if not (events.all_fit() and last.all_fit()):
+        async for faults in _again(reader, scope, events, last, counted):
+            yield faults
+
+
+async def _again(
+    reader: Reader, scope: Scope, events: Balance, last: Balance, counted: int
+) -> AsyncIterator[list[Fault]]:
+    """Look for the last event of each view that can lack it, and count the events where the number can be wrong."""
+    pages = reader.each_view(scope, again=True)
+    while True:
+        several: dict[str, View] = {}
+        while len(several) < counted and (page := await anext(pages, None)):
+            doubtful = [
+                view.task_id
+                for view in page
+                if not last.fits(view.task_id + view.last_event_id)
+                or (view.applied_events != 1 and not events.fits(view.task_id))
+            ]
+            found = await reader.views_with_event(scope, doubtful)
+            yield [_without_event(view, of_task=of_task) for view, of_task in found if not of_task]
+            several |= {view.task_id: view for view, of_task in found if of_task and view.applied_events != 1}
+        if not several:
+            return
+        counts = dict.fromkeys(several, 0)
+        async for stored in reader.each_event(scope, again=True):
+            for task_id in _applied(stored):
+                if task_id in counts:
+                    counts[task_id] += 1
+        wrong = (task_id for task_id, view in several.items() if counts[task_id] != view.applied_events)
+        while task_ids := list(islice(wrong, PAGE)):
+            now = await reader.views_of(scope, task_ids)
+            yield [_miscounted(several[one], counts[one]) for one in task_ids if now.get(one) == several[one]]
+
+
+async def _still(reader: Reader, scope: Scope, faults: list[Fault]) -> list[Fault]:
+    """Leave out events without a view that are gone meanwhile."""
+    missing = {fault.event_id for fault in faults if fault.problem is Problem.VIEW_MISSING and fault.event_id}
+    gone = missing - await reader.recorded(scope, missing)
+    return [fault for fault in faults if fault.event_id not in gone]
+
+
+def _applied(stored: list[Stored]) -> Iterator[str]:
+    return (one.content.task_id for one in stored if one.applied and one.content is not None)
+
+
+def _without_event(view: View, *, of_task: bool | None) -> Fault:
+    detail = "the inbox does not have the last event of the view"
+    if of_task is not None:
+        detail = "the last event of the view belongs to another task"
+    return Fault(Problem.EVENT_MISSING, detail, task_id=view.task_id, event_id=view.last_event_id)
+
+
+def _miscounted(view: View, counted: int) -> Fault:
+    detail = f"the view counts {view.applied_events} events, and the inbox has {counted} that were applied"
+    return Fault(Problem.COUNT_WRONG, detail, task_id=view.task_id, view=view, counted=counted)

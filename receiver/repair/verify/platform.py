@@ -1,0 +1,95 @@
+"""Compare the inbox with the platform: find what either side has lost."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.logs import get_logger
+from orbit.sdk import DeliveryState, HTTPError
+from receiver.observe.backlog import delivery_pages
+from receiver.repair.loss.frozen import frozen
+from receiver.repair.verify.rules import Fault, Problem
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from orbit.sdk import Event, OrbitClient
+    from receiver.repair.loss.check import LossCheck
+    from receiver.repair.verify.reading import Reader
+    from receiver.repair.verify.rules import Scope, View
+
+_DETAILS: Final = {
+    DeliveryState.ACKED: "the event was acknowledged, but the inbox does not have it; run: receiver replay --missing",
+    DeliveryState.EXPIRED: "the delivery has no attempts left, and the inbox does not have the event",
+}
+"""Orbit still delivers the others by itself."""
+
+_ID: Final = re.compile("[0-9a-f]{32}")
+
+_log: Final = get_logger(__name__)
+
+
+async def compare(
+    client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope, check: LossCheck
+) -> AsyncIterator[list[Fault]]:
+    """Find events that are not stored, then views that disagree with Orbit. Each list has those of one page.
+
+    Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
+    an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.
+    """
+    try:
+        kept = await client.list_replay(subscription_id)
+    except HTTPError as error:
+        if error.status not in {404, 405}:
+            raise
+        kept = None
+        _log.warning("views not compared", reason="Orbit's node is too old")
+    async for deliveries in delivery_pages(client, subscription_id):
+        over = [one for one in deliveries if one.state in _DETAILS]
+        recorded = await reader.recorded(scope, [one.event_id for one in over])
+        unwanted = await check.unwanted([one.event_id for one in over if one.event_id not in recorded])
+        faults = {
+            one.event_id: Fault(
+                Problem.NOT_STORED, _DETAILS[one.state], event_id=one.event_id, delivery_id=one.delivery_id
+            )
+            for one in over
+            if one.event_id not in recorded and one.event_id not in unwanted
+        }
+        async for event in frozen(client, subscription_id, [] if kept is None else list(faults)):
+            if fault := faults.get(event.event_id):
+                faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
+        yield list(faults.values())
+    if kept is not None:
+        async for found in _views(client, subscription_id, reader, scope):
+            yield found
+
+
+async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope) -> AsyncIterator[list[Fault]]:
+    # An earlier subscription may have filled the same tables.
+    others = {one.subscription_id for one in (await client.list_subscriptions()).subscriptions} - {subscription_id}
+    async for views in reader.each_view(scope, again=True):
+        unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
+        faults = []
+        for source in (subscription_id, *others):
+            async for event in frozen(client, source, list(unknown)):
+                if (view := unknown.pop(event.event_id, None)) and not _agrees(view, event):
+                    detail = "the view differs from Orbit's copy of its event"
+                    faults.append(Fault(Problem.VIEW_DIFFERS, detail, view.task_id, event.event_id, key=event.key))
+        if unknown:
+            about = await reader.about(scope, unknown)
+            # Asked afterwards, because retention goes on meanwhile. Times in this format sort as text.
+            removed_until = (await client.list_replay(subscription_id, task_id=views[0].task_id)).removed_until or ""
+            for event_id, view in unknown.items():
+                key, occurred_at = about.get(event_id, (None, None))
+                if occurred_at is None or occurred_at > removed_until:
+                    detail = "Orbit does not have the event of this view; its database may have gone back"
+                    faults.append(Fault(Problem.VIEW_AHEAD, detail, view.task_id, event_id, key=key))
+        yield faults
+
+
+def _agrees(view: View, event: Event) -> bool:
+    digest = None if event.result is None else hashlib.sha256(event.result.encode()).hexdigest()
+    ours = (view.task_id, view.task_version, view.state, view.result_sha256)
+    return ours == (event.task_id, event.task_version, event.state, digest)

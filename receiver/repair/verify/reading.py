@@ -1,0 +1,125 @@
+"""Read both tables page by page in the order of their keys, in a bounded amount of memory.
+
+Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. Of the views,
+only the digests of the results leave the database.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.times import LaneTimes
+from receiver.inbox import event_sql, view_sql
+from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.look import SIZES
+from receiver.inbox.statements import SELECT_MANY, SELECT_SCOPES
+from receiver.quarantine import rows as quarantine
+from receiver.repair.verify.rules import Refused, Scope, Stored, View, read_stored
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Collection
+    from typing import Self
+
+    from orbit.mysql.dsn import DSN
+
+PAGE: Final = 500
+LARGE: Final = 16 * 1024
+"""Events with more bytes than this are read one by one. So a page has at most 8 MiB."""
+
+_TIMES: Final = LaneTimes(statement_s=60.0)
+"""A page with many large events that are not in the memory of the server takes a while."""
+_TRIES: Final = 5
+
+
+class Reader:
+    """Reads both tables. With `task_id`, only the rows of this task are returned.
+
+    `events` and `views` count the rows that were read. `progress` is called with the number of new ones. All methods
+    raise NotCommitted, after a few tries if the failure can pass. Safe to cancel.
+    """
+
+    def __init__(self, dsn: DSN, *, task_id: str | None = None) -> None:
+        self._lane = Lane(dsn, _TIMES, name="receiver-verify", only_reads=True)
+        self._task_id = task_id
+        self.progress: Callable[[int], object] = lambda _: None
+        self.events = 0
+        self.views = 0
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._lane.close()
+
+    async def size(self) -> int:
+        """Return the approximate number of rows in both tables."""
+        return sum(rows or 0 for _, rows, _ in await self._rows().fetch(SIZES))
+
+    async def scopes(self) -> list[Scope]:
+        """Return the consumer names and queues that have rows, also if these are only refused events."""
+        fetch = self._rows().fetch
+        rows = [*await fetch(SELECT_SCOPES), *await fetch(view_sql.SCOPES)]
+        rows += await if_migrated(fetch(quarantine.SCOPES), or_denied=False) or ()
+        return list(dict.fromkeys(Scope(*row) for row in rows))
+
+    async def refused(self, scope: Scope) -> list[Refused]:
+        """Return the events of the quarantine that wait for a person."""
+        rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
+        return [Refused(*row) for row in rows or ()]
+
+    async def each_event(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[Stored]]:
+        """Read the inbox. Events that are stored meanwhile may be missing. With `again`, the rows do not count."""
+        inbox = self._rows(scope)
+        if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
+            pages = inbox.pages(event_sql.TASK_PAGE, PAGE, large=LARGE, task_id=self._task_id)
+        else:
+            pages = inbox.pages(event_sql.SMALL_PAGE, PAGE, large=LARGE)
+        async for rows in pages:
+            yield self._wanted([read_stored(scope, *row) for row in rows if row[1] is not None])
+            for event_id in (row[0] for row in rows if row[1] is None):
+                for row in await inbox.fetch(event_sql.READ, event_ids=[event_id]):
+                    yield self._wanted([read_stored(scope, *row[:-1])])
+            if not again:
+                self.events += len(rows)
+                self.progress(len(rows))
+
+    async def views_of(self, scope: Scope, task_ids: Collection[str]) -> dict[str, View]:
+        """Return the views of these tasks."""
+        return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
+
+    async def each_view(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
+        """Read the views. With `again`, the rows do not count."""
+        if self._task_id is not None:
+            yield list((await self.views_of(scope, [self._task_id])).values())
+            return
+        async for rows in self._rows(scope).pages(view_sql.PAGE, PAGE):
+            if not again:
+                self.views += len(rows)
+                self.progress(len(rows))
+            yield [View(*row) for row in rows]
+
+    async def views_with_event(self, scope: Scope, task_ids: Collection[str]) -> list[tuple[View, bool | None]]:
+        """Return these views, each with whether its last event is one of this task. None: the inbox does not have it.
+
+        Both tables are seen in one state.
+        """
+        rows = await self._rows(scope).fetch(view_sql.WITH_EVENTS, task_ids=list(task_ids))
+        return [(View(*row[:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]
+
+    async def recorded(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
+        """Return those of these events that are in the inbox."""
+        return {row[0] for row in await self._rows(scope).fetch(SELECT_MANY, event_ids=list(event_ids))}
+
+    async def about(self, scope: Scope, event_ids: Collection[str]) -> dict[str, tuple[str | None, str | None]]:
+        """Return `key` and `occurred_at` of stored events."""
+        rows = await self._rows(scope).fetch(event_sql.ABOUT, event_ids=list(event_ids))
+        return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
+
+    def _wanted(self, chunk: list[Stored]) -> list[Stored]:
+        if self._task_id is None:
+            return chunk
+        return [one for one in chunk if one.content is not None and one.content.task_id == self._task_id]
+
+    def _rows(self, scope: Scope | None = None) -> Rows:
+        return Rows(self._lane, scope._asdict() if scope else {}, _TIMES.statement_s, _TRIES)

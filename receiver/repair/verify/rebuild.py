@@ -1,0 +1,154 @@
+"""Write events of the inbox to views that do not fit them, also while receivers write to the same tables.
+
+The changes of one page are one transaction. Like that of a receiver, it first locks rows of the inbox and then rows of
+the views, each in the order of their keys, so the two do not deadlock. If a receiver has changed one of the rows since
+they were read, nothing of the page is changed, and the next pass looks again.
+
+A view whose last event is not in the inbox is never set back, because the inbox may be what is incomplete. For the same
+reason, the views of tasks with a refused event that waits for a person stay as they are. No row is deleted.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
+from receiver.inbox import event_sql, view_sql
+from receiver.repair.verify.examine import examine
+from receiver.repair.verify.rules import Problem, Scope, View, contested, judge, repairable
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.transaction import Asked, Transaction
+    from receiver.repair.verify.reading import Reader
+    from receiver.repair.verify.rules import Fault, Stored
+
+PASSES: Final = 10
+"""A damaged table needs two or three: for the views, for their counts, and one that finds nothing."""
+
+CALL_S: Final = 30.0
+
+
+class _Changed(Exception):
+    """One of the rows has changed since they were read. Raised in the transaction, so that it is undone."""
+
+
+async def rebuild(
+    reader: Reader, lane: Lane, scope: Scope, *, include_refused: bool = False, dry_run: bool = False
+) -> tuple[int, int, set[str]]:
+    """Rebuild the views of one scope. Return the numbers of changes and of problems that the inbox cannot repair.
+
+    The third value has the tasks that were left out because a refused event of them waits for a person. With
+    `include_refused`, there are none. A view that needs two changes counts twice. Raises NotCommitted and
+    CommitUnconfirmed. Safe to repeat and to cancel.
+    """
+    changes = left = 0
+    left_out: set[str] = set()
+    for number in range(PASSES):
+        left = again = 0
+        left_out = set()
+        async for faults in examine(reader, scope):
+            able = [fault for fault in faults if repairable(fault)]
+            refused = await reader.refused(scope) if able and not include_refused else []
+            chosen = [fault for fault in able if not contested(fault, refused)]
+            left += len(faults) - len(able)
+            left_out |= {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
+            if dry_run:
+                changes += len({fault.task_id for fault in chosen})
+                continue
+            left += len(chosen)
+            again += len(chosen)
+            changes += await _repair(lane, scope, chosen, first=number == 0)
+        if not again:
+            break
+    return changes, left, left_out
+
+
+async def _repair(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: bool) -> int:
+    """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
+
+    The first pass only uses events that were applied before. If the views are lost, these give the same views again.
+    Others are only newer than a view if this was wrong when they arrived.
+    """
+    wrong: dict[str, Stored] = {}
+    miscounted: dict[str, Fault] = {}
+    for fault in faults:
+        assert fault.task_id is not None
+        if fault.problem is Problem.COUNT_WRONG:
+            miscounted[fault.task_id] = fault
+        elif fault.stored is not None and (fault.stored.applied or not first):
+            known = wrong.get(fault.task_id)
+            if known is None or _version(fault.stored) > _version(known):
+                wrong[fault.task_id] = fault.stored
+    changes = 0
+    if wrong:
+        changes += await _run(lane, partial(_write, scope=scope, wrong=wrong))
+    if miscounted:
+        changes += await _run(lane, partial(_count, scope=scope, miscounted=miscounted))
+    return changes
+
+
+def _version(stored: Stored) -> int:
+    assert stored.content is not None
+    return stored.content.version
+
+
+async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int:
+    """Run a transaction. Return the number of changes, or 0 if a receiver was faster."""
+    try:
+        return await lane.run(work, budget_s=CALL_S)
+    except _Changed:
+        return 0
+    except NotCommitted as error:
+        if error.errno != DUPLICATE_KEY and not error.kind.passes:
+            raise
+        return 0
+
+
+async def _write(transaction: Transaction, scope: Scope, wrong: dict[str, Stored]) -> int:
+    key = scope._asdict()
+    event_ids = [stored.event_id for stored in wrong.values()]
+    if len(await transaction.fetch(event_sql.HOLD, {**key, "event_ids": event_ids})) < len(event_ids):
+        raise _Changed  # `receiver prune` has removed one together with its view
+    if unmarked := sorted(stored.event_id for stored in wrong.values() if not stored.applied):
+        await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
+    views = await _locked(transaction, scope, sorted(wrong))
+    writes: list[Asked] = []
+    for task_id, stored in wrong.items():
+        fault = judge(stored, views)
+        if fault is None or not repairable(fault) or stored.content is None:
+            raise _Changed
+        values: dict[str, str | int | None] = {
+            "task_id": task_id,
+            "task_version": stored.content.version,
+            "last_event_id": stored.event_id,
+            "state": stored.content.state,
+        }
+        if stored.pruned:
+            writes.append((view_sql.REPLACE_BUT_RESULT, {**key, **values}))
+            continue
+        values["result"] = stored.content.result_text
+        writes.append((view_sql.REPLACE if task_id in views else view_sql.CREATE, {**key, **values}))
+    await transaction.together(*writes)
+    return len(writes)
+
+
+async def _count(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
+    views = await _locked(transaction, scope, sorted(miscounted))
+    if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
+        raise _Changed
+    await transaction.together(
+        *(
+            (view_sql.SET_COUNT, {**scope._asdict(), "task_id": task_id, "applied_events": fault.counted})
+            for task_id, fault in miscounted.items()
+        )
+    )
+    return len(miscounted)
+
+
+async def _locked(transaction: Transaction, scope: Scope, task_ids: list[str]) -> dict[str, View]:
+    rows = await transaction.fetch(view_sql.LOCK, {**scope._asdict(), "task_ids": task_ids})
+    return {row[0]: View(*row) for row in rows}

@@ -1,0 +1,195 @@
+"""A subscription belongs to one receiver: a name, a database, and whether it has a handler.
+
+A database is known by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before the
+first start has no id. It is known by its location: the same server and database name as at the last start. Orbit also
+remembers the handler, because such a dump has forgotten it.
+
+Everything here is safe to cancel and to repeat. The id is committed before Orbit hears of it, and on both sides the
+first writer wins.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import UNSET
+
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, Kind, NotCommitted, Stage
+from orbit.mysql.statement import Statement
+from orbit.protocol.json.values import new_id
+from orbit.runtime.logs import get_logger
+from orbit.sdk import Binding, BindSubscription, HTTPError
+from receiver.inbox import state
+from receiver.inbox.access import again
+from receiver.setup.startup import CALL_S, MIGRATE
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient, Subscription
+    from receiver.settings import ConsumeSettings, Settings
+
+DATABASE_ID: Final = "database_id"
+HANDLER: Final = "handler"
+REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
+OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
+UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
+
+_TRIES: Final = 4
+_PAUSE_S: Final = 0.1
+_NO_SUCH_ROUTE: Final = frozenset({404, 405})
+# With the port, because servers that were copied from one data directory share their UUID.
+_LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
+
+_log: Final = get_logger(__name__)
+
+
+class BindingRefused(Exception):
+    """The name, the database or the handler is not that of the subscription's receiver. No event was taken."""
+
+
+class Database(NamedTuple):
+    """What a database says about itself. `unusable` is why `receiver_state` cannot be used."""
+
+    location: str
+    database_id: str | None = None
+    handler: bool = False
+    unusable: str | None = None
+
+    def matches(self, bound: Binding) -> bool:
+        """Return whether this is the database of the binding."""
+        return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
+
+
+def refusal(bound: Binding | None, database: Database, *, name: str, handler: bool) -> str | None:
+    """Return why this receiver must not store the subscription's events, or None. No I/O."""
+    if bound is not None and bound.name != name:
+        return f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
+    if bound is not None and not database.matches(bound):
+        unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
+        return f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
+    if not handler and (database.handler or (bound is not None and bound.handler)):
+        return f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, so your rows would not be written"
+    return None
+
+
+async def identify(transaction: Transaction, settings: Settings) -> Database:
+    """Read what the database says about itself."""
+    ((location,),) = await transaction.fetch(_LOCATION)
+    if unusable := await state.obstacle(transaction):
+        return Database(location, unusable=unusable)
+    database_id = await state.read(transaction, settings.scope, DATABASE_ID)
+    return Database(location, database_id, await state.read(transaction, settings.scope, HANDLER) == "true")
+
+
+async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:
+    """Call `identify` in a transaction of its own. Raises NotCommitted."""
+    return await lane.read(lambda tx: identify(tx, settings), budget_s=CALL_S)
+
+
+async def check_binding(client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings) -> Database:
+    """Raise BindingRefused unless these settings may store the subscription's events. Changes nothing.
+
+    Without `client`, only the database is asked. Also raises OrbitError and NotCommitted.
+    """
+    bound = None if client is None else _binding(await client.get_subscription(settings.subscription_id))
+    database = await read_database(lane, settings)
+    _require(bound, database, settings)
+    return database
+
+
+async def bind(
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription
+) -> Binding | None:
+    """Check as `check_binding` does, and bind a subscription that is still free.
+
+    Return what the database must match from now on, or None if nothing identifies it.
+    """
+    bound, database = _binding(subscription), await read_database(lane, settings)
+    _require(bound, database, settings)
+    if database.unusable is not None:
+        _log.warning("no binding", reason=database.unusable, effect=UNNOTICED, todo=f"{MIGRATE}, and restart")
+        return bound
+    handler, database_id = settings.handler is not None, database.database_id
+    if database_id is None or handler != database.handler:
+        proposed = new_id() if bound is None else bound.database_id
+        # Never False here: an instance with a handler can be starting at the same moment.
+        database_id = await _remember(lane, settings, proposed, handler=handler or None)
+    request = _request(settings, database_id, database.location)
+    if request.binding() != bound:
+        bound = await _unless_older(client.bind_subscription(settings.subscription_id, request))
+        _require(bound, database._replace(database_id=database_id), settings)
+        if bound is None:
+            _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
+    return request.binding()
+
+
+async def admit(bound: Binding, settings: Settings, transaction: Transaction) -> None:
+    """Raise NotCommitted, which pauses a running receiver, if its DSN now leads to another database.
+
+    This writes no missing id, because a restore may be about to insert it.
+    """
+    if not (await identify(transaction, settings)).matches(bound):
+        reason = "this is not the database to which the subscription is bound"
+        raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
+
+
+async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> Binding | None:
+    """Bind the subscription to these settings, whatever it had. With an older Orbit, change only the database."""
+    database = await read_database(lane, settings)
+    if database.unusable is not None:
+        raise BindingRefused(f"{database.unusable}; {MIGRATE}")
+    database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
+    request = _request(settings, database_id, database.location)
+    bound = await _unless_older(client.rebind_subscription(settings.subscription_id, request))
+    # Only now, so that a credential without the permission cannot make the database forget its handler.
+    await _remember(lane, settings, database_id, handler=request.handler)
+    return bound
+
+
+async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
+    """Store the id unless there is one, and `handler` unless it is None. Return the stored id."""
+
+    async def work(transaction: Transaction) -> str:
+        stored = await state.setdefault(transaction, settings.scope, DATABASE_ID, proposed_id)
+        if handler is not None:
+            await state.write(transaction, settings.scope, HANDLER, "true" if handler else "false")
+        return stored
+
+    while True:
+        try:
+            return await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+        except NotCommitted as error:
+            if error.errno != LOCK_WAIT_TIMEOUT:
+                raise
+            # Which id counts is only known when that session has ended.
+            reason = "another start has not finished its COMMIT in receiver_state"
+            _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
+
+
+async def _unless_older(call: Awaitable[Subscription]) -> Binding | None:
+    try:
+        return _binding(await call)
+    except HTTPError as error:
+        # The subscription was read a moment ago, and none is ever removed. So it is the route that is missing.
+        if error.status not in _NO_SUCH_ROUTE:
+            raise
+        return None
+
+
+def _require(bound: Binding | None, database: Database, settings: ConsumeSettings) -> None:
+    if reason := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
+        raise BindingRefused(f"{reason}; {REBIND}")
+
+
+def _request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:
+    return BindSubscription(
+        name=settings.consumer_name, database_id=database_id, location=location, handler=settings.handler is not None
+    )
+
+
+def _binding(subscription: Subscription) -> Binding | None:
+    return None if subscription.binding is UNSET else subscription.binding

@@ -1,0 +1,73 @@
+"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from receiver.inbox.access import Rows, sql
+from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, metadata
+from receiver.setup.migrate import STEPS, define
+
+if TYPE_CHECKING:
+    from orbit.mysql.dsn import DSN
+
+CALL_S: Final = 10.0
+
+# information_schema only lists tables for which the account has a privilege. CREATE on the database covers all of them.
+_PRESENT: Final = sql("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")
+_FOREIGN_KEYS: Final = sql(
+    "SELECT COUNT(*) FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = DATABASE()"
+    " AND (TABLE_NAME IN ($names) OR REFERENCED_TABLE_NAME IN ($names))"
+)
+
+
+class InstallRefused(Exception):
+    """The tables cannot be created in this database. Nothing was changed, unless another `init` is running."""
+
+
+class AlreadyInstalled(InstallRefused):
+    """The database already has the tables, perhaps those of an older version."""
+
+
+def refusal(present: frozenset[str]) -> str | None:
+    """Return why a database with these tables is refused, or None. No I/O.
+
+    Existing tables are never changed or repaired. If an earlier `init` failed in the middle, a person must check them.
+    """
+    existing = sorted(present & metadata.tables.keys())
+    if existing:
+        return f"the table {existing[0]} already exists; run init only once for a database"
+    if present >= PLATFORM_TABLES:
+        return "the database has the platform's tables; the receiver needs a separate database"
+    return None
+
+
+async def init(dsn: DSN) -> int:
+    """Create all tables. Return the number of their foreign keys in information_schema, in both directions.
+
+    Raises InstallRefused before any DDL, or if another process creates the same tables at the same time. Raises
+    NotCommitted or CommitUnconfirmed if a CREATE TABLE failed or was not confirmed. MySQL commits each of them
+    separately. So after a cancellation, check the tables before you run this again.
+    """
+    async with Lane(dsn, name="receiver-init") as lane:
+        await _check_present(lane)
+        try:
+            for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
+                await define(lane, statement, budget_s=CALL_S)
+        except NotCommitted as error:
+            if error.errno == TABLE_EXISTS:
+                # The table did not exist a moment ago, so another `init` is running.
+                await _check_present(lane)
+            raise
+        ((count,),) = await Rows(lane, {}, CALL_S).fetch(_FOREIGN_KEYS, names=list(metadata.tables))
+        return int(count)
+
+
+async def _check_present(lane: Lane) -> None:
+    present = frozenset(row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT))
+    reason = refusal(present)
+    if reason is not None:
+        raise (AlreadyInstalled if present >= {table.name for table in TABLES} else InstallRefused)(reason)

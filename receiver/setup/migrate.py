@@ -1,0 +1,162 @@
+"""Bring the receiver's tables from the version that they have to the version of this program.
+
+Version 1 are the two tables of `schema.sql`. Each later step is one statement that also writes its version into the
+comment of its table, so a step that adds a table needs only CREATE. MySQL runs such a statement completely or not at
+all (manual, "Atomic Data Definition Statement Support"), so after a crash at any moment, the highest comment is right
+and the next run goes on from there.
+
+A named lock keeps two migrations of one database apart. It belongs to the connection, so a process that dies releases
+it.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from importlib import resources
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.connection.session import for_server
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.mysql.times import LaneTimes
+from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
+
+if TYPE_CHECKING:
+    from orbit.mysql.checks.tables import TableShape
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Transaction
+
+LOCK_S: Final = 10
+"""How long to wait for another migration."""
+CALL_S: Final = 60.0
+
+_TIMES: Final = LaneTimes(statement_s=CALL_S)
+_LOCK: Final = Statement(
+    "SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), %s)", ("seconds",)
+)
+_COMMENT: Final = Statement(
+    "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = %s",
+    ("table",),
+)
+_VERSION: Final = re.compile(r"Result Inbox, version (\d{1,4})")
+
+
+class MigrationRefused(Exception):
+    """The tables are not in a state from which they can be migrated. This run has changed nothing since its last step.
+
+    The message names the difference and says what to do.
+    """
+
+
+class Step(NamedTuple):
+    """The change from the previous version to `version`. Its statement sets the comment of its table.
+
+    `shapes` are the tables that it creates or changes, as they are afterwards.
+    """
+
+    version: int
+    effect: str
+    statement: Statement
+    shapes: Mapping[str, TableShape]
+
+
+def _read(name: str) -> Statement:
+    """Return the statement of a file in this folder."""
+    text = resources.files("receiver.setup").joinpath(name).read_text(encoding="utf-8")
+    lines = [line for line in text.splitlines() if not line.startswith("--")]
+    return Statement("\n".join(lines).strip().removesuffix(";").replace("%", "%%"))
+
+
+STEPS: Final[tuple[Step, ...]] = (
+    Step(2, "create the table receiver_quarantine", _read("2-quarantine.sql"), QUARANTINE_SHAPE),
+    Step(3, "create the table receiver_state", _read("3-state.sql"), STATE_SHAPE),
+)
+"""All steps, in the order of their versions. Each only adds. Never change one that was released."""
+
+
+def missing(version: int, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
+    """Return the steps that tables of this version still need. No I/O."""
+    return [step for step in steps if step.version > version]
+
+
+def shapes_of(version: int, steps: Sequence[Step] = STEPS) -> dict[str, TableShape]:
+    """Return how the tables of this version must be. No I/O."""
+    shapes = dict(SHAPES)
+    for step in steps:
+        if step.version <= version:
+            shapes |= step.shapes
+    return shapes
+
+
+async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
+    """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
+
+    The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if a person has to act
+    first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and to repeat.
+    """
+    # The wait for the lock can be longer than a connection is used otherwise, and the lock belongs to the connection.
+    async with Lane(dsn, _TIMES, name="receiver-migrate", hosts=Hosts(dsn.hosts, longest_use_s=math.inf)) as lane:
+        done: list[Step] = []
+        while True:
+            version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
+            left = missing(version, steps)
+            if check or not left:
+                return left if check else done
+            if done and left[0] is done[-1]:
+                raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
+            await define(lane, left[0].statement, budget_s=CALL_S)
+            done.append(left[0])
+
+
+async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:
+    """Like `Lane.define`, with the collation that this server has."""
+    text = for_server(statement.text, await lane.read(read_version, budget_s=budget_s))
+    await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
+
+
+async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: bool) -> int:
+    """Return the version of the tables. Raises MigrationRefused if they are not as this version has them."""
+    if lock:
+        # A connection that has the lock gets it again. So this also works after the lane had to connect again.
+        ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_S})
+        if not locked:
+            raise MigrationRefused("another migration of this database is still running; wait until it has ended")
+    version = await _read_version(transaction)
+    wanted = shapes_of(version, steps)
+    found = await read_tables(transaction, wanted)
+    if not found.keys() & SHAPES.keys():
+        raise MigrationRefused("the database does not have the receiver's tables; run: receiver init")
+    if hidden := [name for name, shape in found.items() if not shape.columns and shape is not VIEW]:
+        raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
+    differences = judge_shape(wanted, found)
+    # Steps only add, so what this receiver does not know in newer tables is no sign of a mistake.
+    unwelcome = () if version > steps[-1].version else differences.unwelcome
+    if wrong := [*differences.breaking, *unwelcome]:
+        raise MigrationRefused(
+            f"somebody has changed the tables of version {version}: {'; '.join(map(str, wrong))}. Nothing was changed;"
+            " undo this first"
+        )
+    return version
+
+
+async def _read_version(transaction: Transaction) -> int:
+    """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
+    version = 1
+    for step in STEPS:
+        for table in sorted(step.shapes.keys() - SHAPES.keys()):
+            row = await transaction.fetch_one(_COMMENT, {"table": table})
+            if row is None:
+                return min(version, step.version - 1)
+            found = _VERSION.fullmatch(row[0])
+            if found is None:
+                raise MigrationRefused(
+                    f"the comment of {table} does not say which version the tables have, such as"
+                    f" 'Result Inbox, version {step.version}'; set it back"
+                )
+            version = max(version, int(found[1]))
+    return version

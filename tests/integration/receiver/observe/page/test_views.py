@@ -1,0 +1,400 @@
+"""The receiver's page in a real browser: what it says in good times, with problems, and in an outage."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+import re
+import signal
+import time
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+
+import httpx
+import msgspec
+import pytest
+
+from orbit.mysql.dsn import DSN
+from orbit.mysql.pool import LanePool
+from orbit.page.access import Access
+from orbit.runtime.monitor import Address
+from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
+from receiver.inbox.event_sql import OLDER, STORED
+from receiver.inbox.look import Look, Tables
+from receiver.inbox.outcome import Outcome
+from receiver.inbox.store import Store
+from receiver.observe.monitor import Monitor
+from receiver.observe.outage import Outage
+from receiver.observe.page.facts import EVENTS
+from receiver.observe.page.views import page as serve
+from receiver.observe.tally import PERIOD_S, Tally
+from receiver.quarantine.keeper import Keeper
+from receiver.quarantine.refusal import Refused
+from receiver.quarantine.rows import Quarantine
+from receiver.settings import ConsumeSettings
+from tests.support.browser import BIDI, watched
+from tests.support.database.admin import named_rows
+from tests.support.receiver.bench import NAME
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    message,
+    outcome,
+    subscribe,
+    variables_without_orbit,
+)
+from tests.support.wire.events import QUEUE, an_event
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from playwright.async_api import Browser
+
+    from orbit.mysql.statement import Statement
+    from orbit.sdk import EventConsumer
+    from tests.support.platform.nodes import Api, Node
+    from tests.support.receiver.bench import Bench
+
+NOWHERE = DSN.parse("mysql://u:p@127.0.0.1:1/none", source="test")
+FAILURE = "KeyError at shop/results.py:41 in on_result"
+PERSONAL = b'{"text":"Personal Data"}'
+BAD = "<script>document.title = 'broken'</script>"
+STATES = ("task.succeeded",) * 6 + ("task.failed", "task.cancelled", "task.needs_review")
+
+
+def likely_id(number: int) -> str:
+    """An id that looks like a real one."""
+    return hashlib.sha256(str(number).encode()).hexdigest()[:32]
+
+
+class Scene:
+    """A receiver without a process: its counts are made up, but its database and Orbit are real."""
+
+    def __init__(self, settings: ConsumeSettings) -> None:
+        self.settings = settings
+        self.tally = Tally()
+        self.outage = Outage()
+        self.consumer = SimpleNamespace(connected=True, counts=ConsumerCounts())
+
+    @asynccontextmanager
+    async def served(self, token: str | None = None) -> AsyncIterator[str]:
+        """Serve the page. Yields its URL."""
+        async with AsyncExitStack() as stack:
+            client = await stack.enter_async_context(OrbitClient(self.settings.url, self.settings.credentials))
+            lanes = LanePool(self.settings.dsn, 1, name="test")
+            stack.push_async_callback(lanes.close)
+            monitor = Monitor(
+                consumer=cast("EventConsumer", self.consumer),
+                store=Store(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id),
+                quarantine=(
+                    quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id)
+                ),
+                keeper=Keeper(quarantine),
+                lanes=lanes,
+                outage=self.outage,
+                tally=self.tally,
+                draining=asyncio.Event(),
+            )
+            stack.push_async_callback(monitor.close)
+            access = Access(Address("127.0.0.1", 0), token)
+            yield f"http://{await stack.enter_async_context(serve(access, self.settings, client, monitor))}"
+
+    def busy(self, lasting_s: int, rate: float, *, refused: int = 0) -> None:
+        """Count events as if the receiver had been busy for some time."""
+        now, tally = time.monotonic(), self.tally
+        tally.last_age_s = 0.038
+        for place in range(lasting_s // PERIOD_S, -1, -1):
+            for periods in (tally.quarter, tally.day):
+                periods.begin(now - place * PERIOD_S, tally.totals)
+            wave = 1 + 0.1 * (place * 7 % 11 - 5) + 0.3 * math.sin(place / 500)
+            tally.outcomes[Outcome.APPLIED] += int(rate * PERIOD_S * wave)
+            tally.outcomes[Outcome.HANDLER_FAILED] += refused * (place < 4)
+
+
+def credentials_of(scene: Scene) -> str:
+    """The token, which no page may have."""
+    return scene.settings.credentials.token.reveal()
+
+
+@pytest.fixture
+async def scene(
+    node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, monkeypatch: pytest.MonkeyPatch
+) -> Scene:
+    """A receiver that has stored some events, and whose page counts all of them at the first visit."""
+    monkeypatch.setattr("receiver.observe.page.facts.COUNTING_S", 30)
+    known = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
+    store = Store(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
+    scene = Scene(
+        ConsumeSettings(
+            dsn=receiver.dsns.run,
+            consumer_name=NAME,
+            url=node.base_url,
+            credentials=known,
+            subscription_id=await subscribe(api),
+        )
+    )
+    for number in range(60):
+        kind = STATES[number * 5 % len(STATES)]
+        event = an_event(
+            event_id=likely_id(number),
+            event_type=kind,
+            queue_id=known.queue_id,
+            task_id=likely_id(-number),
+            result=msgspec.Raw(PERSONAL) if kind == "task.succeeded" else None,
+        )
+        scene.tally.stored(event, await store.apply(event), time.monotonic())
+    return scene
+
+
+@pytest.mark.long
+async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
+    scene: Scene, chromium: Browser, receiver: Bench
+) -> None:
+    scene.busy(900, 3)
+    succeeded = likely_id(0)
+    async with scene.served() as url, watched(chromium) as browser:
+        seen = []
+        for path in ("", f"find?id={succeeded}", f"find?id={likely_id(-0)}"):
+            await browser.open(f"{url}/{path}")
+            seen.append(await browser.page.content())
+        assert "Everything works" in seen[0]
+        assert "Last 24 hours, all receivers" in seen[0]
+        assert "60 stored" in seen[0]
+        assert "Its text is the one that arrived" in seen[1]
+        for secret in ("Personal Data", credentials_of(scene), scene.settings.dsn.password or "?"):
+            assert not any(secret in page for page in seen)
+        await browser.page.get_by_role("link", name="Show the stored text").click()
+        assert '{"text":"Personal Data"}' in await browser.text()
+
+        await browser.open(url)
+        first = await browser.page.get_by_role("row").all_inner_texts()
+        await browser.page.get_by_role("link", name="Older events").click()
+        older = await browser.page.get_by_role("row").all_inner_texts()
+        assert await browser.page.get_by_role("link", name="Older events").count() == 0
+        assert len(older) == 1 + 60 - EVENTS
+        assert not set(first[1 : 1 + EVENTS]) & set(older)
+
+
+@pytest.mark.long
+async def test_problems_come_first_and_foreign_text_stays_text(
+    scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api, receiver: Bench
+) -> None:
+    scene.busy(50_000, 3, refused=12)
+    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, f"ValueError: {BAD}")
+    quarantine = Quarantine(receiver.lane(), consumer_name=NAME, queue_id=api.queue_id)
+    wrong = Refused(
+        delivery_id=likely_id(98),
+        reason=Outcome.EVENT_CONFLICT,
+        detail=BAD,
+        text="{}",
+        sha256="1" * 64,
+        event_id=likely_id(0),
+        task_id=None,
+    )
+    await quarantine.keep(wrong)
+    for _ in range(3):
+        await cancelled_task(api)
+    await named_rows(
+        platform_dsn,
+        "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
+        scene.settings.subscription_id,
+    )
+    async with scene.served() as url, watched(chromium) as browser:
+        await browser.open(url)
+        assert await browser.page.title() == f"3 problems – {NAME}"
+        headings = await browser.page.get_by_role("heading").all_inner_texts()
+        assert headings[:4] == [
+            "3 problems",
+            "Your handler fails for an event",
+            "A refused event waits for a person",
+            "Orbit has given up 3 events",
+        ]
+        assert f"event conflict {BAD}" in await browser.text()
+        assert f"receiver quarantine show {likely_id(98)}" in await browser.text()
+        assert f"ValueError: {BAD}" in await browser.text()
+        assert f"orbit sub grant-expired {scene.settings.subscription_id} --attempts 5" in await browser.text()
+
+        # The page follows what happens without being loaded again, and keeps the focus.
+        await browser.page.get_by_role("link", name="Show the list").first.focus()
+        scene.tally.refused.clear()
+        await browser.page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        await browser.page.get_by_role("heading", name="2 problems", exact=True).wait_for()
+        assert await browser.page.title() == f"2 problems – {NAME}"
+
+
+@pytest.mark.long
+async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api) -> None:
+    """The image in docs/operations.md shows a receiver whose handler fails for some events."""
+    scene.busy(50_000, 3, refused=3)
+    for number in range(2):
+        scene.tally.refuse(likely_id(100 + number), likely_id(200), Outcome.HANDLER_FAILED, FAILURE)
+    for _ in range(3):
+        await cancelled_task(api)
+    await named_rows(
+        platform_dsn,
+        "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
+        scene.settings.subscription_id,
+    )
+    async with scene.served() as url, watched(chromium, viewport={"width": 960, "height": 900}) as browser:
+        await browser.open(url)
+        text = await browser.text()
+        assert FAILURE in text
+        assert f"orbit sub grant-expired {scene.settings.subscription_id}" in text
+        assert await browser.overflow() == 0
+        await browser.keep("receiver-page")
+
+
+@pytest.mark.long
+async def test_an_outage_is_explained_and_the_rest_is_still_there(scene: Scene, chromium: Browser) -> None:
+    scene.settings = replace(scene.settings, dsn=DSN.parse("mysql://u:hunter22@127.0.0.1:1/none", source="test"))
+    scene.busy(900, 3)
+    async with scene.served() as url, watched(chromium) as browser:
+        await browser.open(url)
+        text = await browser.text()
+        assert "The database does not answer" in text
+        assert re.search(r"2,\d\d\d stored", text)
+        assert "hunter22" not in await browser.page.content()
+        await browser.open(f"{url}/find?id={likely_id(1)}")
+        assert "The database does not answer" in await browser.text()
+
+
+@pytest.mark.long
+async def test_it_says_when_the_receiver_has_stopped(scene: Scene, chromium: Browser) -> None:
+    async with watched(chromium) as browser:
+        async with scene.served() as url:
+            await browser.open(url)
+        await browser.page.evaluate("update()")
+        assert await browser.page.get_by_role("alert").is_visible()
+        assert await browser.page.title() == "No answer"
+        browser.complaints.clear()  # the browser mentions the failed request
+
+
+@pytest.mark.long
+async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: Scene, chromium: Browser) -> None:
+    scene.outage.begin()
+    scene.consumer.connected = False
+    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, "a" * 200)
+    phone = {"viewport": {"width": 320, "height": 640}, "java_script_enabled": False, "color_scheme": "dark"}
+    async with scene.served() as url, watched(chromium, **phone) as browser:
+        for path in ("", f"find?id={likely_id(1)}&text=1", f"find?id={likely_id(500)}", "find?id=x", "nowhere"):
+            await browser.open(f"{url}/{path}")
+            assert await browser.overflow() <= 0, path
+            assert await browser.page.get_by_role("heading", level=1).count() == 1
+        browser.complaints.clear()  # the browser mentions each answer with 404 or 400
+
+        await browser.open(url)
+        keyboard = browser.page.keyboard
+        for name in ("Skip to the content", f"Receiver {NAME}"):
+            await keyboard.press("Tab")
+            focused = browser.page.locator(":focus")
+            assert await focused.inner_text() == name
+            assert await focused.evaluate("one => getComputedStyle(one).outlineStyle") == "solid"
+        await keyboard.press("Tab")
+        await keyboard.type(likely_id(-3).upper())
+        await keyboard.press("Enter")
+        await browser.page.get_by_role("heading", name=f"Task {likely_id(-3)}").wait_for()
+
+
+@pytest.mark.long
+async def test_the_browser_asks_for_the_token_once(scene: Scene, chromium: Browser) -> None:
+    given = {"username": "anybody", "password": "correct horse battery"}
+    async with scene.served(given["password"]) as url, watched(chromium, http_credentials=given) as browser:
+        await browser.open(url)
+        assert "Everything works" in await browser.text()
+        await browser.page.evaluate("update()")  # the script gets new pages, too
+        assert await browser.page.locator("#lost").is_hidden(), browser.complaints
+        assert await browser.page.evaluate("getComputedStyle(document.querySelector('header')).display") == "flex"
+
+
+async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str], api: Api) -> None:
+    task_id = await cancelled_task(api)
+    async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
+        (line,) = await process.logged(message("page"))
+        await process.logged(outcome("applied"))
+        async with httpx.AsyncClient(base_url=line["url"]) as client:
+            overview, found = await client.get(""), await client.get(f"find?id={task_id}")
+        process.send(signal.SIGTERM)
+        assert await process.ended() == (0, "")
+    assert "Everything works" in overview.text
+    assert f">…{task_id[-8:]}</a>" in overview.text
+    assert "cancelled" in found.text
+
+
+async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) -> None:
+    await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        found = (await client.get(f"find?id={likely_id(700)}")).text
+    assert f"Its text has another id:</b> <code>{likely_id(3)}</code>" in found
+    assert "Its text is the one that arrived" not in found
+
+
+@pytest.mark.parametrize("length", [0, 90])
+async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
+    scene: Scene, receiver: Bench, length: int
+) -> None:
+    await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        for path in ("", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
+            assert "unreadable" in (await client.get(path)).raise_for_status().text, path
+        assert "cut off" in (await client.get(f"find?id={likely_id(59)}&text=1")).text
+        assert "unreadable" not in (await client.get(f"find?id={likely_id(-58)}")).text
+
+
+@pytest.mark.long
+async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Bench, chromium: Browser) -> None:
+    queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
+    event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
+    await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
+    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, f"{BIDI} afterwards")
+    async with scene.served() as url, watched(chromium) as browser:
+        for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", ""):
+            await browser.open(f"{url}/{path}")
+            assert "afterwards" in await browser.text()
+            assert await browser.reversed_words() == []
+
+
+@pytest.mark.parametrize("first", ["10:01:00", "10:15:30"])
+async def test_a_period_that_was_counted_early_is_counted_again(
+    scene: Scene, receiver: Bench, monkeypatch: pytest.MonkeyPatch, first: str
+) -> None:
+    visits, tables = [first, "11:00:00"], Look.tables
+
+    async def at_next_visit(look: Look) -> Tables:
+        return (await tables(look))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
+
+    monkeypatch.setattr(Look, "tables", at_next_visit)
+    for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
+        monkeypatch.setattr(f"receiver.observe.page.facts.{name}", 0)
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        for count in (7, 60):
+            await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
+            assert f"<title>10:00: {count} stored" in (await client.get("")).text
+
+
+async def test_other_machines_need_a_token() -> None:
+    variables = variables_without_orbit(NOWHERE) | {"ORBIT_SUBSCRIPTION_ID": "0" * 32}
+    async with ReceiverProcess("consume", "--page", "0.0.0.0:0", variables=variables) as process:
+        assert await process.ended() == (2, "")
+    assert "RECEIVER_PAGE_TOKEN: is not set, but other machines may reach 0.0.0.0:0" in process.noise[-1]
+
+
+@pytest.mark.parametrize("statement", [OLDER, STORED], ids=["list", "count"])
+async def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
+    await receiver.sql(
+        "INSERT INTO receiver_inbox WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 1000)"
+        " SELECT %s, %s, LPAD(i, 32, '0'), '{}', '', 1, DATE '2026-01-31' + INTERVAL i HOUR FROM n",
+        NAME,
+        QUEUE,
+    )
+    await receiver.sql("ANALYZE TABLE receiver_inbox")
+    begin = datetime(2026, 2, 3, tzinfo=UTC).replace(tzinfo=None)
+    given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "at": begin, "event_id": "", "count": 5}
+    given |= {"begin": begin, "end": begin + timedelta(minutes=15)}
+    sql = statement.sql({name: given[name] for name in statement.names}).decode()
+    ((plan,),) = (row.values() for row in await receiver.sql(f"EXPLAIN FORMAT=TREE {sql}"))
+    assert re.search(r"Covering index (range scan|lookup) on receiver_inbox using by_time", plan), plan
+    assert "Sort" not in plan

@@ -1,0 +1,149 @@
+"""What `receiver consume --http` tells the monitoring, before, during and after trouble."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+import httpx
+import pytest
+
+from orbit.mysql.pool import LanePool
+from orbit.runtime.monitor import Address, parse_address
+from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
+from receiver.inbox.store import Store
+from receiver.observe.monitor import Monitor
+from receiver.observe.outage import Outage
+from receiver.observe.tally import Tally
+from receiver.quarantine.keeper import Keeper
+from receiver.quarantine.rows import Quarantine
+from tests.support.platform.nodes import Api, Node
+from tests.support.processes.resources import MIB, bounded
+from tests.support.processes.scraped import Scraped, documented
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.bench import NAME
+from tests.support.receiver.commands import Commands
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    message,
+    outcome,
+)
+from tests.support.wire.events import QUEUE, an_event, an_id
+from tests.support.wire.flood import flood
+
+if TYPE_CHECKING:
+    from tests.support.receiver.bench import Bench
+
+
+@pytest.fixture
+def variables(variables: dict[str, str]) -> dict[str, str]:
+    return {**variables, "RECEIVER_HTTP": "127.0.0.1:0"}
+
+
+async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables: dict[str, str], api: Api) -> None:
+    for _ in range(5):
+        await cancelled_task(api)
+    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
+        (line,) = await process.logged(message("monitoring"))
+        client.base_url = f"http://{line['address']}"
+        await process.logged(outcome("applied"), count=5)
+
+        assert (await client.get("/livez")).status_code == 200
+        ready = await client.get("/readyz")
+        assert (ready.status_code, ready.json()["status"]) == (200, "ready")
+        assert set(ready.json()["checks"]) == {"database", "orbit", "outage", "handler", "draining"}
+        metrics = Scraped((await client.get("/metrics")).text)
+        assert metrics["receiver_events_total", "applied"] == 5
+        assert metrics["receiver_events_total", "event_conflict"] == 0
+        assert metrics["receiver_event_age_seconds_count"] == 5
+        assert metrics["receiver_connected"] == 1
+        assert metrics["receiver_last_applied_timestamp_seconds"] > 0
+        assert 1 <= metrics["receiver_commits_total"] <= 5
+        assert metrics.families("receiver_") == documented("receiver_")
+
+        await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
+        answer = await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code != 200)
+        assert answer.json()["checks"]["database"] == "a table or a column is missing (error 1146)"
+        assert (await client.get("/livez")).status_code == 200
+
+        await cancelled_task(api)
+        await process.logged(outcome("unavailable"))
+        assert (await client.get("/readyz")).json()["checks"]["outage"].startswith("events cannot be stored")
+        assert Scraped((await client.get("/metrics")).text)["receiver_outage"] == 1
+        await receiver.sql("RENAME TABLE elsewhere TO receiver_inbox")
+        await process.logged(message("database available again"))
+        await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code == 200)
+        process.send(signal.SIGTERM)
+        assert await process.ended() == (0, "")
+
+
+@pytest.mark.long
+async def test_silent_connections_keep_nobody_out(receiver: Bench, variables: dict[str, str], api: Api) -> None:
+    async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
+        (line,) = await process.logged(message("monitoring"))
+        await process.logged(message("consuming"))
+        address = parse_address(line["address"])
+        async with bounded(process.pid, 8 * MIB):
+            flooding = asyncio.create_task(opened(address, 500))
+            probes = 0
+            while not flooding.done() or probes < 10:
+                assert (await client.get(f"http://{address}/livez")).status_code == 200
+                probes += 1
+                await asyncio.sleep(0.1)
+            await flooding
+            await cancelled_task(api)
+            await process.logged(outcome("applied"))
+
+
+async def opened(address: Address, count: int) -> None:
+    async with flood(address, count):
+        pass
+
+
+async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver: Bench) -> None:
+    async def handle(_: Delivery) -> None:
+        """Never called."""
+
+    credentials = Credentials(queue_id=QUEUE, token=Secret("t" * 43))
+    async with OrbitClient("http://127.0.0.1:1", credentials) as client, AsyncExitStack() as stack:
+        lanes = LanePool(receiver.dsns.run, 1, name="test")
+        stack.push_async_callback(lanes.close)
+        store = Store(lanes, consumer_name=NAME, queue_id=QUEUE)
+        tally = Tally()
+        monitor = Monitor(
+            consumer=EventConsumer(client, "0" * 32, handle),
+            store=store,
+            quarantine=(quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=QUEUE)),
+            keeper=Keeper(quarantine),
+            lanes=lanes,
+            outage=Outage(),
+            tally=tally,
+            draining=asyncio.Event(),
+        )
+        stack.push_async_callback(monitor.close)
+        await store.apply(an_event(1))
+        for number in (1, 2):
+            tally.doubt(an_id(number))
+        metrics = Scraped((await monitor.metrics()).body.decode())
+    assert tally.in_doubt(10) == [an_id(2)]
+    assert metrics["receiver_unconfirmed_events"] == 1
+    assert metrics["receiver_oldest_unconfirmed_seconds"] > 0
+
+
+async def test_an_address_in_use_ends_it_before_it_takes_anything(
+    ran: Commands, variables: dict[str, str], node: Node
+) -> None:
+    taken = node.base_url.removeprefix("http://")
+    answer = await ran.one("consume", "--http", taken, variables=variables)
+    assert answer[:2] == (1, "")
+    assert answer.said == [f"error: cannot listen on {taken}: Address already in use"]
+
+
+async def test_an_address_without_a_host_is_a_usage_error(ran: Commands, variables: dict[str, str]) -> None:
+    answer = await ran.one("consume", "--http", ":9464", variables=variables)
+    assert answer[:2] == (2, "")
+    assert answer.said[-1].startswith("Error: Invalid value for '--http'")
+    assert answer.said[-1].endswith("must be HOST:PORT")

@@ -1,0 +1,209 @@
+"""A subscription's results reach only its own receiver: the same name and database, with its handler."""
+
+import asyncio
+import signal
+from contextlib import suppress
+
+import pymysql
+import pytest
+from structlog.testing import capture_logs
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
+from orbit.mysql.statement import Statement
+from orbit.sdk import OrbitClient
+from orbit.server.services.access import not_found
+from orbit.server.services.events import subscriptions
+from receiver import BindingRefused, Receiver
+from receiver.settings import load_consume
+from receiver.setup.binding import bind
+from receiver.setup.install import init
+from tests.support.database import admin
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.bench import PATIENT
+from tests.support.receiver.business import TABLE, on_result
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    deliveries,
+    message,
+    outcome,
+    until_deliveries,
+)
+from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy
+
+HANDLER = {"RECEIVER_HANDLER": "tests.support.receiver.business:on_result"}
+NAME = {"RECEIVER_NAME": "shop"}
+
+
+@pytest.fixture
+async def staging(other_dsns):
+    await init(other_dsns.init)
+    return other_dsns
+
+
+async def start(variables, handler=None, **given):
+    async with Receiver(handler, variables=variables, **given) as started:
+        assert started.running
+
+
+async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_result(
+    ran, variables, receiver, staging, api, platform_dsn
+):
+    await receiver.sql(TABLE)
+    right, subscription_id = variables | NAME | HANDLER, variables["ORBIT_SUBSCRIPTION_ID"]
+    async with ReceiverProcess("consume", variables=right) as process:
+        await cancelled_task(api)
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
+        await api.http.post(f"/v1/subscriptions/{subscription_id}/pause")
+        process.send(signal.SIGKILL)
+    await api.http.post(f"/v1/subscriptions/{subscription_id}/resume")
+    elsewhere = right | {"ORBIT_RECEIVER_DSN": staging.run.render()}
+    wrong = {"RECEIVER_NAME": variables | HANDLER, "RECEIVER_HANDLER": variables | NAME, "another database": elsewhere}
+    for reason, settings in wrong.items():
+        commands = ("consume", "doctor", "quarantine retry --all", "replay --missing")
+        for answer in await ran(*commands, variables=settings):
+            assert (answer.code, reason in f"{answer.out}{answer.said}") == (1, True), answer
+        await cancelled_task(api)
+    await admin.sql(staging.admin, "DROP TABLE receiver_state")
+    with pytest.raises(BindingRefused, match="another database"):
+        await start(elsewhere)
+    assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
+
+    async def renamed(transaction, event):
+        await on_result(transaction, event)
+
+    async with Receiver(renamed, variables=right):
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"})
+    assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}] * 4
+
+
+async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
+    await start(variables)
+    await start(variables | HANDLER)
+    for earlier in ("DELETE FROM receiver_state", "RENAME TABLE receiver_state TO dumped"):
+        await receiver.sql(earlier)
+        with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
+            await start(variables)
+        await start(variables | HANDLER)
+    for row in await receiver.sql("SELECT * FROM dumped"):
+        await admin.sql(staging.admin, "INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", *row.values())
+    await start(variables | HANDLER, dsn=staging.run.render())
+
+
+async def test_one_command_changes_the_binding(ran, variables, staging):
+    await start(variables | HANDLER)
+    demo, *others = await ran("demo", "doctor", "bind", "doctor", variables=variables)
+    assert (demo.code, "uses a handler" in demo.said[-1]) == (1, True)
+    assert [answer.code for answer in others] == [1, 0, 0]
+    moved = variables | NAME | {"ORBIT_RECEIVER_DSN": staging.run.render()}
+    await ran("bind", variables=moved)
+    await start(moved)
+    with pytest.raises(BindingRefused):
+        await start(variables)
+
+
+async def test_of_receivers_that_all_saw_a_free_subscription_one_database_wins(variables, receiver, staging):
+    settings = load_consume(variables)
+    lanes = [Lane(dsn) for dsn in (receiver.dsns.run, staging.run) * 2]
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        free = await client.get_subscription(settings.subscription_id)
+        ends = await asyncio.gather(*(bind(client, lane, settings, free) for lane in lanes), return_exceptions=True)
+        await asyncio.gather(*(lane.close() for lane in lanes))
+        bound = (await client.get_subscription(settings.subscription_id)).binding
+    assert [None if isinstance(end, BindingRefused) else end for end in ends] in ([bound, None] * 2, [None, bound] * 2)
+
+
+@pytest.mark.parametrize("fault", [DropCommitOk(End.FIN), CutBeforeCommit(End.RST)])
+async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, api, fault):
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        armed = proxy.arm(fault)
+        await start(variables, dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port).render())
+        assert armed.fired
+    bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
+    assert list(await receiver.sql("SELECT value FROM receiver_state WHERE name = 'database_id'")) == [
+        {"value": bound["database_id"]}
+    ]
+
+
+@pytest.mark.long
+async def test_a_start_waits_for_a_first_binding_whose_commit_hangs(variables, receiver, api):
+    async with admin.session(receiver.dsns.admin) as first:
+        await first.sql("BEGIN")
+        row = (*load_consume(variables).scope.values(), "a" * 32)
+        await first.sql("INSERT INTO receiver_state VALUES (%s, %s, 'database_id', %s, NOW())", *row)
+        async with ReceiverProcess("consume", variables=variables) as process:
+            await process.logged(lambda line: line.get("errno") == 1205)
+            await first.sql("COMMIT")
+            await process.logged(message("consuming"))
+    bound = (await api.http.get(f"/v1/subscriptions/{variables['ORBIT_SUBSCRIPTION_ID']}")).json()["binding"]
+    assert bound["database_id"] == "a" * 32
+
+
+async def test_a_running_receiver_pauses_while_it_reaches_another_database(variables, receiver, api):
+    swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await process.logged(message("consuming"))
+        await receiver.sql(swap)
+        sessions = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s"
+        for row in await receiver.sql(sessions, receiver.dsns.run.user):
+            with suppress(pymysql.OperationalError):  # the session has ended meanwhile
+                await receiver.sql("KILL %s", row["ID"])
+        await cancelled_task(api)
+        await process.logged(lambda line: "probes" in line and "is bound" in str(line.get("reason")))
+        assert not await receiver.sql("SELECT 1 FROM receiver_inbox")
+        await receiver.sql(swap)
+        await process.logged(outcome("applied"))
+
+
+async def test_without_the_table_it_consumes_and_says_so_once(variables, receiver, api):
+    await receiver.sql("DROP TABLE receiver_state")
+    await cancelled_task(api)
+    with capture_logs() as lines:
+        async with Receiver(variables=variables):
+            await eventually(receiver.inbox)
+    assert [line["event"] for line in lines].count("no binding") == 1
+
+
+async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_handler(variables, monkeypatch):
+    async def unknown(*_, **__):
+        raise not_found("route")
+
+    monkeypatch.setattr(subscriptions, "bind", unknown)
+    with capture_logs() as lines:
+        await start(variables | HANDLER)
+    assert [line["event"] for line in lines].count("no binding") == 1
+    with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
+        await start(variables)
+
+
+async def test_a_new_connection_is_checked_once_and_then_used(receiver):
+    checked = []
+
+    async def session(transaction):
+        return await transaction.fetch(Statement("SELECT CONNECTION_ID()"))
+
+    async def admit(transaction):
+        checked.append(await session(transaction))
+
+    lanes = LanePool(receiver.dsns.run, 1, PATIENT, name="test")
+    try:
+        lanes.hosts.admit = admit
+        assert [await lanes.read(session, budget_s=30) for _ in range(2)] == checked * 2
+    finally:
+        await lanes.close()
+
+
+async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(ran, variables, receiver, api, platform_dsn):
+    await receiver.sql(TABLE)
+    subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
+    await cancelled_task(api)
+    async with Receiver(variables=variables | NAME | HANDLER):
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
+    renamed = await ran("bind", "replay --missing", variables=variables | HANDLER | {"RECEIVER_NAME": "store"})
+    assert [answer.code for answer in renamed] == [0, 0]
+
+    await admin.sql(platform_dsn, "UPDATE subscriptions SET binding = NULL WHERE subscription_id = %s", subscription_id)
+    (forgotten,) = await ran("replay --missing", variables=variables | HANDLER)
+    assert (forgotten.code, "RECEIVER_NAME" in forgotten.said[-1]) == (1, True)
+    assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}]

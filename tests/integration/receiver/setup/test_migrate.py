@@ -1,0 +1,141 @@
+"""Tables of older receivers are brought up to date, whatever interrupts it. Changed tables are refused."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import pytest
+
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import NotCommitted
+from orbit.mysql.statement import Statement
+from receiver.inbox.schema import ddl
+from receiver.setup import migrate as module
+from receiver.setup.install import init
+from receiver.setup.migrate import STEPS, MigrationRefused, Step, migrate
+from tests.support.database import admin
+from tests.support.receiver.commands import Commands
+from tests.support.receiver.interrupted import MORE
+from tests.support.receiver.process import ReceiverProcess, message
+
+if TYPE_CHECKING:
+    from orbit.mysql.dsn import DSN
+    from tests.support.database.servers import ReceiverDSNs
+
+
+async def comment(dsn: DSN) -> str:
+    ((text,),) = await admin.sql(
+        dsn,
+        "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
+        " AND TABLE_NAME = 'receiver_quarantine'",
+    )
+    return str(text)
+
+
+@pytest.fixture
+async def old(receiver_dsns: ReceiverDSNs) -> ReceiverDSNs:
+    """A database with the two tables of the first version, and an account that can migrate it."""
+    for statement in (*ddl(), f"GRANT SELECT ON `{receiver_dsns.init.database}`.* TO '{receiver_dsns.init.user}'@'%'"):
+        await admin.sql(receiver_dsns.admin, statement)
+    return receiver_dsns
+
+
+NOTHING = "nothing to do: the tables have the version of this receiver"
+
+
+async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, old: ReceiverDSNs) -> None:
+    async def answer(dsn: DSN, *options: str) -> tuple[int, str, list[str]]:
+        return (await ran.one("migrate", *options, variables={"ORBIT_RECEIVER_DSN": dsn.render()}))[:3]
+
+    missing = [f"missing: create the table receiver_{name}" for name in ("quarantine", "state")]
+    assert await answer(old.run, "--check") == (1, "missing_steps=2\n", missing)
+    assert await answer(old.init) == (0, "version=3\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=3\n", [NOTHING])
+
+
+async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
+    await init(receiver_dsns.init)
+    assert list(await migrate(receiver_dsns.run, check=True)) == []
+
+
+async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: ReceiverDSNs) -> None:
+    variables = {"ORBIT_RECEIVER_DSN": old.admin.render()}
+    async with ReceiverProcess("migrate", variables=variables, module="tests.support.receiver.interrupted") as process:
+        await process.logged(message("in the middle"))
+        with pytest.raises(MigrationRefused, match="another migration of this database is still running"):
+            await impatient(old.admin)
+        process.send(signal.SIGKILL)
+        assert (await process.ended())[0] == -signal.SIGKILL
+    assert await comment(old.admin) == "Result Inbox, version 4"
+    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [5]
+    assert await comment(old.admin) == "Result Inbox, version 5"
+    # The deploy script of an older receiver still works, and leaves the newer tables alone.
+    assert list(await migrate(old.admin, steps=STEPS)) == []
+    assert await comment(old.admin) == "Result Inbox, version 5"
+
+
+HELD: Final = Step(
+    2,
+    "create the table of version 2, with whether this connection has the lock",
+    Statement(
+        "CREATE TABLE receiver_quarantine COMMENT 'Result Inbox, version 2' AS SELECT CONNECTION_ID() ="
+        " IS_USED_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32))) AS held"
+    ),
+    {},
+)
+
+
+async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
+    old: ReceiverDSNs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With several hosts, connections are replaced after a while. The lock would be lost with its connection."""
+    monkeypatch.setattr(Hosts.__init__, "__kwdefaults__", {"longest_use_s": -1.0})
+    several = replace(old.admin, hosts=(old.admin.hosts[0], old.admin.hosts[0]))
+    assert [step.version for step in await migrate(several, steps=[HELD])] == [2]
+    assert await admin.sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]
+
+
+async def impatient(dsn: DSN) -> None:
+    """Migrate without waiting for the lock."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, "LOCK_S", 0)
+        await migrate(dsn, steps=MORE)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ("ALTER TABLE receiver_inbox MODIFY event JSON NOT NULL", "receiver_inbox.event type is json"),
+        ("ALTER TABLE receiver_task_views DROP COLUMN state", "receiver_task_views.state is absent"),
+        ("DROP TABLE receiver_inbox, receiver_task_views", "run: receiver init"),
+    ],
+)
+async def test_tables_that_somebody_changed_are_refused_by_name(old: ReceiverDSNs, change: str, reason: str) -> None:
+    await admin.sql(old.admin, change)
+    with pytest.raises(MigrationRefused, match=reason):
+        await migrate(old.init)
+    assert "receiver_quarantine" not in {row[0] for row in await admin.sql(old.admin, "SHOW TABLES")}
+
+
+async def test_a_quarantine_without_its_version_is_refused(old: ReceiverDSNs) -> None:
+    await migrate(old.init)
+    await admin.sql(old.admin, "ALTER TABLE receiver_quarantine COMMENT 'mine'")
+    with pytest.raises(MigrationRefused, match="does not say which version"):
+        await migrate(old.init, check=True)
+
+
+async def test_an_account_without_a_privilege_changes_nothing(old: ReceiverDSNs) -> None:
+    with pytest.raises(NotCommitted) as raised:
+        await migrate(old.run)
+    assert raised.value.errno == 1142
+    await admin.sql(old.admin, f"REVOKE SELECT ON `{old.init.database}`.* FROM '{old.init.user}'@'%'")
+    with pytest.raises(MigrationRefused, match="it also needs the privilege SELECT"):
+        await migrate(old.init)
+
+
+async def test_several_at_the_same_time_are_one(old: ReceiverDSNs) -> None:
+    done = await asyncio.gather(*(migrate(old.init) for _ in range(3)))
+    assert sorted(len(steps) for steps in done) == [0, 0, 2]

@@ -1,0 +1,59 @@
+"""Every problem has advice, and privileges are read as MySQL writes them."""
+
+from __future__ import annotations
+
+import pytest
+
+from orbit.mysql.checks.server import Problem, Requirements, judge
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, TransportError
+from receiver.setup.advice import for_problem, for_subscription, for_variable, too_much
+
+
+def test_every_setting_of_the_server_has_its_own_advice() -> None:
+    tables = for_problem(Problem("receiver_inbox.event type", "json", "mediumtext"))
+    assert all(for_problem(problem) != tables for problem in judge({"max_allowed_packet": "1"}, Requirements()))
+    assert for_problem(Problem("receiver_inbox", "absent", "a table")) == "run: receiver init"
+
+
+def test_variables_are_recognised_at_the_beginning_of_the_message() -> None:
+    assert for_variable("ORBIT_SUBSCRIPTION_ID: is not set") == "run: receiver init --subscribe"
+    assert "mysql://" in for_variable("ORBIT_RECEIVER_DSN_FILE: is empty")
+    assert "operator" in for_variable("ORBIT_CREDENTIALS_FILE: is not set")
+    assert "docs/receiver.md" in for_variable("RECEIVER_NAME: must be shorter")
+
+
+def test_only_a_wrong_subscription_is_created_again() -> None:
+    def todo(status: int, code: ErrorCode) -> str:
+        return for_subscription(HTTPError(status, code, "r1", None))
+
+    assert "init --subscribe" in todo(404, ErrorCode.NOT_FOUND)
+    assert "a new credential" in todo(401, ErrorCode.UNAUTHENTICATED)
+    assert "events:consume" in todo(403, ErrorCode.PERMISSION_DENIED)
+    for other in (
+        todo(401, ErrorCode.UNAUTHENTICATED),
+        for_subscription(TransportError("no answer", outcome_unknown=False)),
+    ):
+        assert "subscribe" not in other
+
+
+@pytest.mark.parametrize(
+    ("grant", "found"),
+    [
+        ("GRANT USAGE ON *.* TO `u`@`%`", []),
+        ("GRANT SELECT, INSERT, UPDATE ON `inbox`.* TO `u`@`%`", []),
+        ("GRANT SELECT, INSERT, UPDATE, DELETE, DROP ON `inbox`.* TO `u`@`%`", ["DELETE", "DROP"]),
+        ("GRANT ALL PRIVILEGES ON `inbox`.* TO `u`@`%` WITH GRANT OPTION", ["DELETE", "DROP", "ALTER", "CREATE"]),
+        ("GRANT DELETE, CREATE USER ON *.* TO `u`@`%`", ["DELETE"]),
+        ("GRANT DELETE ON `in%`.* TO `u`@`%`", ["DELETE"]),
+        ("GRANT DELETE ON `in\\%`.* TO `u`@`%`", []),
+        ("GRANT DELETE ON `other`.* TO `u`@`%`", []),
+        ("GRANT DELETE ON `inbox`.`receiver_inbox` TO `u`@`%`", ["DELETE"]),
+        ("GRANT DELETE ON `inbox`.`orders` TO `u`@`%`", []),
+        ("GRANT BACKUP_ADMIN ON *.* TO `u`@`%`", []),
+        ("GRANT `reader`@`%` TO `u`@`%`", []),
+        ("GRANT DELETE ON *.* TO `u`@`%`", ["DELETE"]),
+    ],
+)
+def test_privileges_that_a_receiver_does_not_need(grant: str, found: list[str]) -> None:
+    assert too_much(["GRANT USAGE ON *.* TO `u`@`%`", grant], "inbox")[:4] == found
