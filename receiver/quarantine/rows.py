@@ -17,6 +17,7 @@ from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -73,6 +74,7 @@ SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GRO
 OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
 """Find the ids of all events that wait for a person. There are about `MOST` at most."""
 _DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
+_DISCARDED_AMONG: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL AND event_id IN ($ids)")
 FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
 
 
@@ -162,6 +164,11 @@ class Quarantine:
     async def discarded(self) -> set[str]:
         """Return the ids of the events that a person has discarded. Without the table, there are none."""
         return {event_id for (event_id,) in await if_migrated(self._fetch(_DISCARDED)) or ()}
+
+    async def discarded_among(self, event_ids: Collection[str]) -> set[str]:
+        """Return those of the events that a person has discarded. Without the table, there are none."""
+        rows = await if_migrated(self._fetch(_DISCARDED_AMONG, ids=list(event_ids))) if event_ids else None
+        return {event_id for (event_id,) in rows or ()}
 
     async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""
