@@ -22,6 +22,7 @@ from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.changes import BindSubscription
+from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
 from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.http.schedules import (
@@ -96,7 +97,7 @@ from orbit.sdk.errors import (
 )
 from orbit.sdk.events.book import ConsumerCounts
 from orbit.sdk.events.consumer import EventConsumer
-from orbit.sdk.events.handling import Delivery, Handler, InvalidDelivery
+from orbit.sdk.events.handling import Delivery, Handler, InvalidDelivery, RetryLater
 from orbit.sdk.handle import TaskHandle
 from orbit.sdk.http.credentials import Credentials
 from orbit.sdk.http.tasks import SubmitResult
@@ -151,6 +152,8 @@ __all__ = [
     "EventTexts",
     "EventType",
     "EvidenceRecord",
+    "FailureGroup",
+    "Failures",
     "Finish",
     "HTTPError",
     "Handler",
@@ -184,6 +187,7 @@ __all__ = [
     "ReplaySource",
     "Resolution",
     "ResolveTask",
+    "RetryLater",
     "RetryPolicy",
     "RunnerCounts",
     "Schedule",

@@ -9,9 +9,12 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
+from msgspec import UNSET
+
 from orbit import tracing
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
+from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
@@ -359,6 +362,25 @@ class OrbitClient(ScheduleMethods):
         path = f"{_subscription(subscription_id)}/acknowledged"
         return await self._http.call("POST", path, AcknowledgedPage, body=since or Checkpoint())
 
+    async def list_failures(self, subscription_id: str) -> Failures:
+        """Count the unfinished deliveries that were released with a cause, by cause. Safe to repeat."""
+        return await self._http.call("GET", f"{_subscription(subscription_id)}/failures", Failures)
+
+    async def retry_failed(self, subscription_id: str, *, cause: str | None = None) -> int:
+        """Make the waiting failures due now, all or those of one cause. Return their number. Safe to repeat.
+
+        Each gets back the attempt that its last failure used, and loses its cause. This leaves out deliveries that a
+        consumer has right now, and EXPIRED ones, which need `grant`.
+        """
+        path, retried, after = f"{_subscription(subscription_id)}/failures/retry", 0, 0
+        while True:
+            body = RetryFailures(cause=UNSET if cause is None else cause, after=after)
+            page = await self._http.call("POST", path, FailuresRetried, body=body)
+            retried += page.retried
+            if page.next is UNSET:
+                return retried
+            after = page.next
+
     async def grant(self, operation_key: str, delivery_id: str, /, attempts: int) -> DeliveryRecord:
         """Give a delivery more attempts, in any state. Safe to repeat with the same key and number."""
         path = f"/v1/deliveries/{checked_id(delivery_id, 'delivery_id')}/grant"
@@ -366,9 +388,9 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("POST", path, DeliveryRecord, body=body, operation_key=operation_key)
 
     async def discard_delivery(self, delivery_id: str) -> DeliveryRecord:
-        """Give up an EXPIRED delivery for good, so that it frees its place in the window. Safe to repeat.
+        """Give up a delivery for good that is EXPIRED, or that waits after a release with a delay. Safe to repeat.
 
-        It is then DISCARDED. Orbit records who did it.
+        It is then DISCARDED, and has no place in the window. Orbit records who did it.
         """
         path = f"/v1/deliveries/{checked_id(delivery_id, 'delivery_id')}/discard"
         return await self._http.call("POST", path, DeliveryRecord)

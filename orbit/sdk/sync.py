@@ -209,6 +209,8 @@ class OrbitClient:
     read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
     list_acknowledged = _blocking(_Client.list_acknowledged)
+    list_failures = _blocking(_Client.list_failures)
+    retry_failed = _blocking(_Client.retry_failed)
     grant = _blocking(_Client.grant)
     discard_delivery = _blocking(_Client.discard_delivery)
 

@@ -22,6 +22,7 @@ from datetime import datetime
 from typing import Any, Final, Self
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.events.delays import MEMBERS, Delay
 from orbit.protocol.events.leases import Delivery as Delivery  # noqa: PLC0414 - exported
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.leases import Proof as Proof  # noqa: PLC0414
@@ -97,7 +98,8 @@ class Welcome:
     """The state of the session: the answer to the hello (without a confirmed capacity) and to every capacity.
 
     `renewable_s` is the longest time for which one lease can last with all its renewals. Without it, the platform is
-    too old for `event.renew`, and would end the connection. Without `sets`, it is too old for sets.
+    too old for `event.renew`, and would end the connection. Without `sets`, it is too old for sets, and without
+    `delays` for a release with a delay.
     """
 
     subscription_id: str
@@ -107,12 +109,14 @@ class Welcome:
     capacity: int = 0
     renewable_s: int | None = None
     sets: bool = False
+    delays: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         required = frozenset({"subscription_id", "queue_id", "server_time", "capacity"})
-        members = read_object(body, path, required, frozenset({"sequence", "renewable_s", "sets"}), lenient=lenient)
+        optional = frozenset({"sequence", "renewable_s", "sets", "delays"})
+        members = read_object(body, path, required, optional, lenient=lenient)
         renewable_s = None
         if "renewable_s" in members:
             renewable_s = as_int(members["renewable_s"], f"{path}.renewable_s", 1, RENEWABLE_MAX_S)
@@ -125,6 +129,7 @@ class Welcome:
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             renewable_s=renewable_s,
             sets=read_flag(members.get("sets", False), f"{path}.sets"),
+            delays=read_flag(members.get("delays", False), f"{path}.delays"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -139,7 +144,11 @@ class Welcome:
             body["sequence"] = str(self.sequence)
         if self.renewable_s is not None:
             body["renewable_s"] = self.renewable_s
-        return body | {"sets": True} if self.sets else body
+        if self.sets:
+            body["sets"] = True
+        if self.delays:
+            body["delays"] = True
+        return body
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,24 +200,29 @@ class Ack:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Released:
-    """One delivery that is given back. With `started=False` it loses no attempt, with `started=True` it does."""
+    """One delivery that is given back. With `started=False` it loses no attempt, with `started=True` it does.
+
+    Without a `delay`, it comes again at once if it was not started, and otherwise when its lease ends.
+    """
 
     proof: Proof
     started: bool
+    delay: Delay | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         names = frozenset({"delivery_id", "epoch", "lease_secret", "started"})
-        members = read_object(body, path, names, lenient=lenient)
+        members = read_object(body, path, names, MEMBERS, lenient=lenient)
         return cls(
             proof=Proof.parse({name: members[name] for name in names if name != "started"}, path),
             started=read_flag(members["started"], f"{path}.started"),
+            delay=Delay.of_members(members, path),
         )
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {**self.proof.to_body(), "started": self.started}
+        return {**self.proof.to_body(), "started": self.started, **(self.delay.to_members() if self.delay else {})}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -334,7 +334,11 @@ class Subscription(Struct, frozen=True, kw_only=True):
 
 
 class DeliveryRecord(Struct, frozen=True, kw_only=True):
-    """A delivery of an event to a subscription, without the lease's secret and the event's content."""
+    """A delivery of an event to a subscription, without the lease's secret and the event's content.
+
+    After a release with a delay, it is LEASED until it is due at `lease_until`. `cause` is the text that a consumer
+    gave with such a release.
+    """
 
     delivery_id: Id
     subscription_id: Id
@@ -347,6 +351,7 @@ class DeliveryRecord(Struct, frozen=True, kw_only=True):
     epoch: Version | UnsetType = UNSET
     lease_until: Time | UnsetType = UNSET
     acked_at: Time | UnsetType = UNSET
+    cause: str | UnsetType = UNSET
 
 
 class GrantAttempts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -20,6 +20,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.event import Event
 from orbit.protocol.events.frames import Proof
 from orbit.protocol.events.verdicts import Disposition, Verdict
@@ -73,6 +74,7 @@ class Report(NamedTuple):
 
     proof: Proof
     started: bool | None = None
+    delay: Delay | None = None
 
     @property
     def key(self) -> Key:
@@ -204,10 +206,10 @@ class Book:
             self._waiting[delivery_id] = self._held[delivery_id] = Held(lease, Stage.WAITING, self.session)
             self._earliest = min(self._earliest, lease.start_by)
 
-    def reject(self, proof: Proof) -> None:
+    def reject(self, proof: Proof, *, started: bool = True, delay: Delay | None = None) -> None:
         """Add a lease whose event is invalid."""
         self._counts.update(received=1, invalid=1)
-        self._owe(Report(proof, started=True))
+        self._owe(Report(proof, started, delay))
 
     def start(self, now: float) -> Held | None:
         """Return the next delivery to run, now RUNNING. None if none is waiting or there is no free place."""
@@ -244,19 +246,19 @@ class Book:
         held.stage = Stage.FINISHED
         self._owe(Report(held.lease.proof))
 
-    def fail(self, held: Held) -> None:
-        """Record that the handler has raised. The delivery comes again when its lease ends."""
+    def fail(self, held: Held, delay: Delay | None = None) -> None:
+        """Record that the handler has raised. The delivery comes again after `delay`, or when its lease ends."""
         self.running -= 1
         self._forget(held)
         self._counts["failed"] += 1
-        self._owe(Report(held.lease.proof, started=True))
+        self._owe(Report(held.lease.proof, started=True, delay=delay))
 
-    def withdraw(self, held: Held) -> None:
+    def withdraw(self, held: Held, delay: Delay | None = None) -> None:
         """Give back a delivery whose handler was never called or has done nothing: it loses no attempt."""
         self.running -= 1
         self._forget(held)
         self._counts["released"] += 1
-        self._owe(Report(held.lease.proof, started=False))
+        self._owe(Report(held.lease.proof, started=False, delay=delay))
 
     def expire(self, now: float) -> None:
         """Give back deliveries that have waited too long."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final, Never
 
@@ -43,6 +44,7 @@ class EventConnection:
         self._on_set = on_set
         self.sets = False
         """Whether the node knows sets."""
+        self._delays = False
         self._conversation = Conversation(channel, VOCABULARY, limits, self._take)
         self._sequence = 0
 
@@ -57,7 +59,7 @@ class EventConnection:
     async def hello(self, hello: Hello) -> Welcome:
         """Open the session."""
         welcome: Welcome = await self._conversation.hello(hello)
-        self.sets = welcome.sets
+        self.sets, self._delays = welcome.sets, welcome.delays
         return welcome
 
     async def announce(self, capacity: int, set_bytes: int) -> None:
@@ -76,6 +78,8 @@ class EventConnection:
 
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
+        if not self._delays:  # such a node would end the connection
+            releases = [replace(one, delay=None) for one in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts
 

@@ -63,7 +63,8 @@ class EventConsumer:
 
     `handler` is called for each delivery. At most `concurrency` handlers run at a time, and up to `prefetch` deliveries
     wait. When the handler returns, the event is acknowledged. After an exception it is not: the attempt is used up, and
-    the delivery comes again when its lease ends. Raise `Unavailable` to pause the consumer too.
+    the delivery comes again when its lease ends. Raise `RetryLater` to choose when it comes again, or `Unavailable` to
+    pause the consumer too.
 
     A delivery is leased for 30 seconds. While its handler runs, the consumer renews the lease, for at most `renew_s`
     seconds in total; with 0, never. After that, another consumer can get the event. The handler is not cancelled then,
@@ -349,7 +350,6 @@ class EventConsumer:
                 if event.queue_id != self._queue_id:
                     raise InvalidValue("event.queue_id", "must be the queue of the subscription")
             except (InvalidJSON, InvalidValue) as error:
-                self._book.reject(delivery.proof)
                 self._handling.invalid(self._on_invalid, delivery, error)
                 continue
             self._book.take(
@@ -389,5 +389,5 @@ def _given_up(report: Report) -> Verdict:
 async def _send(connection: EventConnection, batch: tuple[Report, ...]) -> tuple[Verdict, ...]:
     if batch[0].started is None:
         return tuple(await connection.acknowledge([report.proof for report in batch]))
-    releases = [Released(proof=report.proof, started=bool(report.started)) for report in batch]
+    releases = [Released(proof=report.proof, started=bool(report.started), delay=report.delay) for report in batch]
     return tuple(await connection.release(releases))

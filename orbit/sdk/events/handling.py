@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from orbit import tracing
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events import frames as event_frames
+from orbit.protocol.events.delays import DELAY_MAX_MS, Delay, as_cause
 from orbit.protocol.events.event import Event
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import COUNT_MAX, parse_id
@@ -33,7 +35,8 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delivery:
-    """The argument of a handler. `attempt` counts from 1 to `attempt_budget`.
+    """The argument of a handler. `attempt` counts from 1 to `attempt_budget`. `epoch` counts the leases of the
+    delivery, also those that used no attempt.
 
     `deadline` is the end of the lease on `time.monotonic()`, counted from the receipt, less a safety margin. After it,
     the platform may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
@@ -46,6 +49,7 @@ class Delivery:
     attempt_budget: int
     deadline: float
     trace: TraceContext | None = field(default=None, compare=False, repr=False)
+    epoch: int = 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,11 +67,30 @@ class InvalidDelivery:
     text: str = field(default="{}", compare=False, repr=False)
 
 
-class Postponed(Exception):
-    """With this end, a `SetHandler` gives a delivery back. It loses no attempt, and the consumer does not pause.
+class RetryLater(Exception):
+    """Raise it in a handler or in `on_invalid`, and the delivery comes again after `delay_s` seconds, at most a day.
 
-    The delivery can come again at once, so the handler must have waited before.
+    Meanwhile it takes no room in the consumer and no place in the subscription's window, and the consumer does not
+    pause. With `started=False` it uses no attempt. Orbit stores `cause`, and counts failures by it (see
+    `OrbitClient.list_failures`), so it should name the kind of failure and contain no data. A cause is shortened to 200
+    characters, and what cannot be printed is escaped.
     """
+
+    def __init__(self, delay_s: float, *, started: bool = True, cause: str | None = None) -> None:
+        """A delay outside the possible range becomes the nearest possible one. Raises ValueError for NaN."""
+        super().__init__(delay_s)
+        if math.isnan(delay_s):
+            raise ValueError("delay_s: must be a number")
+        self.delay_s = min(max(delay_s, 0), DELAY_MAX_MS / 1000)
+        self.started = started
+        self.cause = None if cause is None else as_cause(str(cause))
+
+
+class Postponed(RetryLater):
+    """A plain give-back."""
+
+    def __init__(self) -> None:
+        super().__init__(0, started=False)
 
 
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]
@@ -153,7 +176,7 @@ class Handling:
         delivery: event_frames.Delivery,
         error: InvalidJSON | InvalidValue,
     ) -> None:
-        """Report an invalid event to the callback. An exception from the callback is only logged."""
+        """Report an invalid event to the callback, and release it. Of its exceptions, only RetryLater has an effect."""
         invalid = InvalidDelivery(
             delivery_id=delivery.proof.delivery_id,
             event_id=_event_id(delivery.event),
@@ -163,12 +186,16 @@ class Handling:
             text=strict.canonical(delivery.event).decode(),
         )
         _log.warning("delivery %s: invalid event: %s", invalid.delivery_id, error)
-        if callback is None:
-            return
+        started, delay = True, None
         try:
-            callback(invalid)
+            if callback is not None:
+                callback(invalid)
         except BaseException as failure:  # noqa: BLE001 - this is the caller's code, and the reader must continue
-            _log.error("delivery %s: on_invalid raised %s", invalid.delivery_id, class_name(failure))
+            if (asked := _retry_of(failure)) is not None:
+                started, delay = asked
+            else:
+                _log.error("delivery %s: on_invalid raised %s", invalid.delivery_id, class_name(failure))
+        self._book.reject(delivery.proof, started=started, delay=delay)
 
     async def _handle(self, held: dict[str, Held]) -> None:
         ahead_s = lease_clock.to_monotonic(0.0)
@@ -180,6 +207,7 @@ class Handling:
                 attempt_budget=one.lease.attempt_budget,
                 deadline=one.lease.deadline + ahead_s,
                 trace=one.lease.trace,
+                epoch=one.lease.proof.epoch,
             )
             for delivery_id, one in held.items()
         ]
@@ -191,7 +219,8 @@ class Handling:
             left = [one for one in deliveries if one.delivery_id in held]
             self._end(held, left, error)
             # A pause has a line of its own, so that an outage does not have one for each event in hand.
-            level = logging.DEBUG if all(is_a(one, Unavailable) for one in members(error)) else logging.WARNING
+            expected = _retry_of(error) is not None or all(is_a(one, Unavailable) for one in members(error))
+            level = logging.DEBUG if expected else logging.WARNING
             for name in (one.delivery_id for one in left):
                 _log.log(level, "delivery %s: the handler raised %s at %s", name, class_name(error), line_of(error))
 
@@ -207,11 +236,12 @@ class Handling:
 
     def _end(self, held: dict[str, Held], deliveries: Iterable[Delivery], error: BaseException | None) -> None:
         leave_child(self._process, error)
-        step, unavailable = self._book.finish if error is None else self._book.withdraw, False
-        if error is not None and not is_a(error, Postponed):
+        step: Callable[[Held], None] = self._book.finish
+        unavailable = False
+        if error is not None:
             unavailable = all(is_a(one, Unavailable) for one in members(error))
-            if not unavailable or _had_started(error):
-                step = self._book.fail
+            started, delay = _retry_of(error) or (not unavailable or _had_started(error), None)
+            step = partial(self._book.fail if started else self._book.withdraw, delay=delay)
         for one in deliveries:
             step(held.pop(one.delivery_id))
         if unavailable:
@@ -230,6 +260,24 @@ class Handling:
         self._timer = None
         self.look()
         self._changed()
+
+
+def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
+    """Return `started` and the delay that a RetryLater asks for, or None for another exception.
+
+    A group counts if it has nothing else. It has started if any member has, and its longest delay holds.
+    """
+    group: list[Any] = members(error)
+    if not all(is_a(one, RetryLater) for one in group):
+        return None
+    try:
+        started, longest = any(bool(one.started) for one in group), max(group, key=lambda one: one.delay_s)
+        # The attributes may have been changed, and the platform ends the connection after an invalid value.
+        checked = RetryLater(longest.delay_s, cause=longest.cause)
+        delay = Delay(math.ceil(checked.delay_s * 1000), checked.cause)
+    except BaseException:  # noqa: BLE001 - a subclass can lack the attributes, or have properties that raise
+        return None
+    return started, delay if started or delay != Delay(0) else None
 
 
 def _had_started(error: BaseException) -> bool:
