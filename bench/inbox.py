@@ -37,15 +37,15 @@ class Inbox:
         return Side(name, lambda: self._new(events, kind, "apply", concurrency))
 
     def group(self, events: int, concurrency: int) -> Side:
-        """Measure GroupedStore.apply with this number of callers."""
-        return Side("GroupedStore.apply", lambda: self._new(events, {}, "group", concurrency))
+        """Measure InboxQueue.apply with this number of callers."""
+        return Side("InboxQueue.apply", lambda: self._new(events, {}, "group", concurrency))
 
     def raw(self, events: int, concurrency: int, **kind: int) -> Side:
         """Measure aiomysql alone with the same statements and COMMIT."""
         return Side("aiomysql", lambda: self._new(events, kind, "raw", concurrency))
 
     def handler(self, events: int, concurrency: int, way: str) -> Side:
-        """Measure GroupedStore.apply with a handler. Needs the agent `handler`."""
+        """Measure InboxQueue.apply with a handler. Needs the agent `handler`."""
         return Side("receiver", lambda: self._new(events, {"way": way}, "group", concurrency))
 
     def plain(self, events: int, concurrency: int, way: str, *, views: bool) -> Side:

@@ -1,4 +1,6 @@
-"""The commands `receiver init`, `demo` and `consume`. Data goes to stdout, logs and errors to stderr.
+"""The command `receiver`, with `init`, `demo` and `consume`. Its other commands are in `commands/`.
+
+Data goes to stdout, logs and errors to stderr.
 
 Exit codes: 0 for success (consume: after a drain); 1 for a failure; 2 for a wrong command or setting, before any
 connection was opened; 130 if interrupted.
@@ -24,6 +26,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.options import AddressOption
 from receiver.commands.bind import bind
 from receiver.commands.doctor import doctor
+from receiver.commands.errors import log_end
 from receiver.commands.migrate import migrate
 from receiver.commands.prune import prune
 from receiver.commands.quarantine import quarantine
@@ -35,10 +38,8 @@ from receiver.commands.show import show
 from receiver.commands.status import status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
-from receiver.consume.demo import Demo, demo
-from receiver.consume.run import DRAIN_S
-from receiver.inbox.groups import GroupedStore
-from receiver.service import Receiver
+from receiver.consume.demo import demo
+from receiver.consume.run import DRAIN_S, consume
 from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
 from receiver.setup.subscribe import subscribe, window_advice
@@ -147,14 +148,14 @@ main.add_command(show)
 main.add_command(tail)
 
 
-def run_demo(settings: Settings, kind: type[Demo] = Demo) -> None:
+def run_demo(settings: Settings) -> None:
     """Run the demo. Print its two lines after everything in them was checked."""
 
     warn_of_exposure(settings.dsn)
 
     async def work() -> tuple[str, str] | None:
         with shutdown_signals(STOP_S, _interrupted) as shutdown:
-            report = await demo(settings, shutdown.drain, kind=kind)
+            report = await demo(settings, shutdown.drain)
         return None if report is None else report.lines()
 
     lines = run(work())
@@ -163,24 +164,20 @@ def run_demo(settings: Settings, kind: type[Demo] = Demo) -> None:
     write_lines(*lines)
 
 
-def run_consume(
-    settings: ConsumeSettings,
-    store_type: type[GroupedStore] = GroupedStore,
-    *,
-    http: Address | None = None,
-    page: ServePage | None = None,
-) -> None:
+def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page: ServePage | None = None) -> None:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
-
     collect_less_often()
+    warn_of_exposure(settings.dsn)
 
     async def work() -> bool:
         with shutdown_signals(DRAIN_S, _late) as shutdown:
-            receiver = Receiver.for_command(settings, shutdown, store_type=store_type, http=http, page=page)
-            async with receiver:
-                if receiver.running:  # otherwise a signal came during the start
-                    async with systemd.watched(shutdown.drain):
-                        await receiver.wait()
+            try:
+                await consume(
+                    settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
+                )
+            except Exception as error:
+                log_end(error, settings.subscription_id)
+                raise
             return shutdown.hard.is_set()
 
     if run(work()):

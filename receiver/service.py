@@ -4,27 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import os
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any, Self
 
-from orbit.runtime.logs import get_logger
 from orbit.runtime.shutdown import Shutdown
-from receiver.commands.errors import EXPECTED, sentence
+from receiver.commands.errors import log_end, reason
 from receiver.consume.run import consume
-from receiver.inbox.groups import GroupedStore
 from receiver.settings import from_arguments, warn_of_exposure
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Mapping
 
-    from orbit.runtime.monitor import Address
     from orbit.sdk import Credentials
-    from receiver.consume.run import ServePage
     from receiver.handler.call import OnResult
     from receiver.observe.monitor import Monitor
-    from receiver.settings import ConsumeSettings
-
-_log: Final = get_logger(__name__)
 
 
 class Receiver:
@@ -47,32 +40,9 @@ class Receiver:
         variables: Mapping[str, str] = os.environ,
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
-        settings = from_arguments(
+        self._settings = from_arguments(
             variables, handler, credentials, dsn=dsn, url=url, subscription_id=subscription_id, name=name
         )
-        self._prepare(settings, None, consume)
-
-    @classmethod
-    def for_command(
-        cls,
-        settings: ConsumeSettings,
-        shutdown: Shutdown,
-        *,
-        store_type: type[GroupedStore] = GroupedStore,
-        http: Address | None = None,
-        page: ServePage | None = None,
-    ) -> Self:
-        """Return the receiver of `receiver consume`, which `shutdown` stops even while it starts. Not public."""
-        receiver = cls.__new__(cls)
-        cls._prepare(receiver, settings, shutdown, partial(consume, store_type=store_type, http=http, page=page))
-        return receiver
-
-    def _prepare(
-        self, settings: ConsumeSettings, signals: Shutdown | None, work: Callable[..., Awaitable[None]]
-    ) -> None:
-        self._settings = settings
-        self._signals = signals
-        self._work = work
         self._shutdown = Shutdown()
         self._task: asyncio.Task[None] | None = None
         self._monitor: Monitor | None = None
@@ -90,7 +60,7 @@ class Receiver:
             return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
         task = self._task
         error = task.exception() if task is not None and task.done() and not task.cancelled() else None
-        return {"receiver": "not running" if error is None else _reason(error)}
+        return {"receiver": "not running" if error is None else reason(error)}
 
     async def wait(self) -> None:
         """Wait until the receiver has ended, and raise the error that ended it. Cancelling this does not stop it."""
@@ -107,7 +77,7 @@ class Receiver:
         if self._task is not None and not self._task.done():
             raise RuntimeError("this receiver is already running; create one for each subscription")
         warn_of_exposure(self._settings.dsn)
-        self._shutdown, self._monitor, self._unseen = self._signals or Shutdown(), None, True
+        self._shutdown, self._monitor, self._unseen = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()
         task = self._task = asyncio.create_task(self._run(started), name="receiver")
         await _own(task, started)
@@ -128,10 +98,14 @@ class Receiver:
             raise error
 
     async def _run(self, started: asyncio.Future[Monitor]) -> None:
+        def ready(monitor: Monitor) -> nullcontext[None]:
+            started.set_result(monitor)
+            return nullcontext()
+
         try:
-            await self._work(self._settings, self._shutdown, started=started.set_result)
+            await consume(self._settings, self._shutdown, while_ready=ready)
         except Exception as error:
-            _log.error("ended by an error", reason=_reason(error), subscription_id=self._settings.subscription_id)
+            log_end(error, self._settings.subscription_id)
             raise
 
 
@@ -143,8 +117,3 @@ async def _own(task: asyncio.Task[None], *others: asyncio.Future[Any]) -> None:
         task.cancel()
         await asyncio.wait([task])
         raise
-
-
-def _reason(error: BaseException) -> str:
-    # The text of an unexpected error can contain secrets.
-    return sentence(error) if isinstance(error, EXPECTED) else f"unexpected {type(error).__name__}"

@@ -16,8 +16,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.handler.call import call_handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.inbox.policy import CALL_S
-from receiver.inbox.store import Store
+from receiver.inbox.store import CALL_S, Store
 from receiver.settings import DEFAULT_NAME, check_handler
 from receiver.setup.install import AlreadyInstalled, init
 

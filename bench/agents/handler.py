@@ -11,14 +11,12 @@ from sqlalchemy import CHAR, URL, String, bindparam, func, insert, select, text,
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from bench.agents.inbox import LANES, NAME, arguments, make_events
+from bench.agents.inbox import LANES, NAME, arguments, make_events, queued
 from bench.events import QUEUE
 from bench.harness.agent import serve
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
-from orbit.mysql.pool import LanePool
 from receiver.handler.call import Transaction, call_handler
-from receiver.inbox.groups import GroupedStore
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 
@@ -71,7 +69,7 @@ class Handling:
         return {}
 
     async def group(self, concurrency: int) -> dict[str, Any]:
-        """Use one GroupedStore with a handler and this number of callers."""
+        """Use one InboxQueue with a handler and this number of callers."""
 
         async def on_result(transaction: Transaction, event: Event) -> None:
             if self._way == "text":
@@ -81,14 +79,9 @@ class Handling:
             else:
                 await transaction.session.execute(UPDATE, _values(event))
 
-        pool = LanePool(self._dsn, LANES, name="bench")
-        store = GroupedStore(pool, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, on_result))
-        try:
-            took = await self._measure(store.apply, concurrency)
-        finally:
-            await store.close(5)
-            await pool.close()
-        return took | {"events a group": store.tally.commands / store.tally.groups}
+        async with queued(self._dsn, partial(call_handler, on_result)) as (queue, apply):
+            took = await self._measure(apply, concurrency)
+        return took | {"events a group": queue.tally.commands / queue.tally.groups}
 
     async def plain(self, concurrency: int) -> dict[str, Any]:
         """Use a pooled engine. The inbox's statements are compiled already, which is SQLAlchemy's fastest way."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import aiomysql
@@ -18,13 +18,17 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
-from receiver.inbox.groups import GroupedStore
+from orbit.runtime import lease_clock
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 from receiver.inbox.store import Store
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
     from orbit.mysql.statement import Statement
+    from receiver.inbox.calls import OnResult
 
 NAME: Final = "bench"
 DEADLOCK: Final = 1213
@@ -61,7 +65,7 @@ class Storing:
                 stack.push_async_callback(lane.close)
                 free.append(Store(lane, consumer_name=NAME, queue_id=QUEUE))
             for store in free:
-                await store.rehearse()  # opens the connection
+                await store.recorded(())  # opens the connection
 
             async def one(event: Event) -> None:
                 nonlocal deadlocks
@@ -80,16 +84,11 @@ class Storing:
         return took | {"deadlocks": deadlocks}
 
     async def group(self, concurrency: int) -> dict[str, Any]:
-        """Use one GroupedStore with this number of callers. It stores waiting events together."""
-        pool = LanePool(self._dsn, LANES, name="bench")
-        store = GroupedStore(pool, consumer_name=NAME, queue_id=QUEUE)
-        try:
-            await store.apply(make_events(1, 0, 0)[0])  # opens a connection
-            took = await timed(side_by_side(store.apply, self._events, concurrency))
-        finally:
-            await store.close(5)
-            await pool.close()
-        return took | {"events a group": store.tally.commands / store.tally.groups}
+        """Use one InboxQueue with this number of callers. It stores waiting events together."""
+        async with queued(self._dsn) as (queue, apply):
+            await apply(make_events(1, 0, 0)[0])  # opens a connection
+            took = await timed(side_by_side(apply, self._events, concurrency))
+        return took | {"events a group": queue.tally.commands / queue.tally.groups}
 
     async def raw(self, concurrency: int) -> dict[str, Any]:
         """Use aiomysql with the same statements and transactions, and no other code."""
@@ -106,6 +105,18 @@ class Storing:
                 free.append(connection)
 
             return await timed(side_by_side(one, self._events, concurrency))
+
+
+@asynccontextmanager
+async def queued(
+    dsn: DSN, on_result: OnResult | None = None
+) -> AsyncIterator[tuple[InboxQueue, Callable[[Event], Awaitable[object]]]]:
+    """Yield a queue as `receiver consume` has it, and a function that stores an event with the time of one lease."""
+    async with (
+        LanePool(dsn, LANES, name="bench") as pool,
+        InboxQueue(Store(pool, consumer_name=NAME, queue_id=QUEUE, on_result=on_result), LANES) as queue,
+    ):
+        yield queue, lambda event: queue.apply(event, deadline=lease_clock.now() + 30)
 
 
 async def _connect(dsn: DSN) -> Any:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Any, Final
 
 import nats
@@ -21,6 +21,9 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.events.event import Event
+from orbit.runtime import lease_clock
+from receiver.inbox.decision import Acknowledge
+from receiver.inbox.queue import Entry, InboxQueue
 from receiver.inbox.store import Store
 
 if TYPE_CHECKING:
@@ -39,7 +42,7 @@ class Receiver:
         self._subscriptions = subscriptions
         self._committed: dict[str, float] = {}
 
-    async def receive(self, stores: Sequence[Store], at_once: int, count: int) -> dict[str, Any]:
+    async def receive(self, stores: Sequence[Store | InboxQueue], at_once: int, count: int) -> dict[str, Any]:
         """Receive this number of events. Return the wall clock time of each commit, by task."""
         self._committed = {}
         begun = time.time()
@@ -48,28 +51,27 @@ class Receiver:
                 group.create_task(self._receive_with(store, subscription, at_once, count))
         return {"begun": begun, "committed": self._committed}
 
-    async def _receive_with(self, store: Store, subscription: Any, at_once: int, count: int) -> None:
+    async def _receive_with(self, store: Store | InboxQueue, subscription: Any, at_once: int, count: int) -> None:
         # Do not cancel this at the end. The server would still send later events to the cancelled request.
         while len(self._committed) < count:
             try:
                 messages = await subscription.fetch(max(16, at_once), timeout=FETCH_S)
             except NothingThere:
                 continue
-            if at_once > 1:
+            if isinstance(store, InboxQueue):
                 await self._handle_set(store, messages)
             else:
                 for message in messages:
                     await self._handle(store, message)
 
-    async def _handle_set(self, store: Store, messages: Sequence[Any]) -> None:
-        events = [Event.parse(message.data) for message in messages]
-
-        def decided(positions: list[int], verdict: object) -> None:
-            if isinstance(verdict, Exception):
-                raise verdict
-            self._committed.update(dict.fromkeys((events[one].task_id for one in positions), time.time()))
-
-        await store.apply_set(events, decided)
+    async def _handle_set(self, queue: InboxQueue, messages: Sequence[Any]) -> None:
+        deadline = lease_clock.now() + 30
+        entries = [Entry(event=Event.parse(message.data), deadline=deadline) for message in messages]
+        async with aclosing(queue.put(entries)) as decisions:
+            async for decision, decided in decisions:
+                if not isinstance(decision, Acknowledge):
+                    raise decision.error
+                self._committed.update(dict.fromkeys((one.event.task_id for one in decided), time.time()))
         for message in messages:
             await message.ack()
 
@@ -94,7 +96,7 @@ async def main() -> None:
             lane = Lane(dsn, name="bench")
             stack.push_async_callback(lane.close)
             stores.append(Store(lane, **names))
-            await stores[-1].rehearse()  # opens the connection
+            await stores[-1].recorded(())  # opens the connection
 
         async def receive(count: int) -> dict[str, Any]:
             """Commit each event alone."""
@@ -102,16 +104,11 @@ async def main() -> None:
 
         async def receive_in_groups(count: int) -> dict[str, Any]:
             """Commit all waiting events together."""
-            # Older commits, which this code can be compared with, do not have it.
-            from receiver.inbox.groups import GroupedStore  # noqa: PLC0415 - see above
-
-            pool = LanePool(dsn, CONNECTIONS, name="bench")
-            store = GroupedStore(pool, **names)
-            try:
-                return await receiver.receive([store] * CONNECTIONS, 256, count)
-            finally:
-                await store.close(5)
-                await pool.close()
+            async with (
+                LanePool(dsn, CONNECTIONS, name="bench") as pool,
+                InboxQueue(Store(pool, **names), CONNECTIONS) as queue,
+            ):
+                return await receiver.receive([queue] * CONNECTIONS, 256, count)
 
         await serve(receive=receive, receive_in_groups=receive_in_groups)
 

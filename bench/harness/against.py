@@ -1,12 +1,12 @@
 """Compare new code with old code: the reference is then the same benchmark with the code of another commit.
 
-The old code runs with the current benchmarks and the current environment, but has its own servers and processes.
+The old code runs in the current environment, with its own servers and processes. It also runs with its own version of
+the benchmark, because benchmarks use modules that are not public.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -62,7 +62,9 @@ def against(name: str, commit: str, *, rounds: int, scale: float) -> Iterator[Ru
 def _check_out(commit: str, folder: Path) -> None:
     folder.mkdir()
     archive = subprocess.run(
-        ["git", "archive", commit, "orbit", "receiver", "schema.sql"], cwd=ROOT, capture_output=True, check=True
+        ["git", "archive", commit, "orbit", "receiver", "bench", "schema.sql"],
+        cwd=ROOT,
+        capture_output=True,
+        check=True,
     ).stdout
     subprocess.run(["tar", "--extract"], cwd=folder, input=archive, check=True)
-    shutil.copytree(ROOT / "bench", folder / "bench")

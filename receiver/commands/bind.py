@@ -16,10 +16,10 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from receiver.commands.run import read_settings, run, say
 from receiver.consume.run import find_subscription
-from receiver.inbox.store import Store
 from receiver.repair.prune.pruned import note_pruned
 from receiver.settings import load_consume
 from receiver.setup.binding import OLDER_NODE, rebind
+from receiver.setup.probe import Probe
 from receiver.setup.startup import CALL_S, check_at_start
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ async def _bind(settings: ConsumeSettings) -> None:
     ):
         before = (await find_subscription(client, settings)).binding
         await check_at_start(lane)
-        others = await Store(lane, **settings.scope, on_result=None).other_names()
+        others = await Probe(lane, **settings.for_store).other_names()
         bound = await rebind(client, lane, settings)
         if before is not UNSET and before.handler and before.name in others:
             # The new name's inbox is empty, but the user's tables are not. A repair would double their rows.

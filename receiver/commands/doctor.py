@@ -22,17 +22,16 @@ from receiver.commands.errors import EXPECTED, sentence
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
-from receiver.inbox.store import Store
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
 from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
+from receiver.setup.probe import Probe
 from receiver.setup.startup import (
     CALL_S,
     MIGRATE,
     USE_INNODB,
     DatabaseRefused,
-    database_checks,
     look,
     look_at_quarantine,
     other_time_zone,
@@ -155,8 +154,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
     untested = _UNTRIED if settings is None else _UNPROVEN
     async with Lane(dsn, name="receiver-doctor") as lane:
-        store = Store(lane, **scope, on_result=None)
-        for name, check in database_checks(lane, store).items():
+        for name, check in Probe(lane, **scope, on_result=None).checks().items():
             try:
                 skipped = await check() is False
             except DatabaseRefused as error:

@@ -6,6 +6,7 @@ from typing import Final
 
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
@@ -46,6 +47,8 @@ _HINTS: Final[dict[str, str]] = {
     ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, and the ids that you gave to the command",
 }
 
+_log: Final = get_logger(__name__)
+
 
 def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     """Return the message with the side that failed, and the setting to check, if the error indicates one.
@@ -71,3 +74,13 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     if isinstance(error, InvalidResponse):
         return f"{error.reason}; check ORBIT_URL, and the proxies in front of Orbit"
     return f"{error} (Orbit at ORBIT_URL)" if isinstance(error, TransportError) else str(error)
+
+
+def reason(error: BaseException) -> str:
+    """Return why a receiver has ended. The text of an unexpected error is left out, because it can contain secrets."""
+    return sentence(error) if isinstance(error, EXPECTED) else f"unexpected {type(error).__name__}"
+
+
+def log_end(error: Exception, subscription_id: str) -> None:
+    """Log the error that ends a receiver."""
+    _log.error("ended by an error", reason=reason(error), subscription_id=subscription_id)

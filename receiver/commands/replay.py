@@ -22,11 +22,11 @@ from orbit.terminal.ids import IdArgument
 from receiver.commands.progress import progress
 from receiver.commands.run import FAILURE, fail, log_level_option, read_settings, run, say
 from receiver.consume.run import find_subscription
-from receiver.inbox.store import Store
 from receiver.repair.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure
 from receiver.setup.binding import BindingRefused, bind, check_binding
-from receiver.setup.startup import check_handler_tables, database_checks
+from receiver.setup.probe import Probe
+from receiver.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
@@ -114,10 +114,10 @@ async def _check_database(
     client: OrbitClient, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
 ) -> None:
     async with Lane(settings.dsn, name="receiver-replay-check") as lane:
-        store = Store(lane, **settings.for_store)
-        for check in database_checks(lane, store).values():
+        probe = Probe(lane, **settings.for_store)
+        for check in probe.checks().values():
             await check()
-        if subscription.binding is UNSET and (others := await store.other_names()):
+        if subscription.binding is UNSET and (others := await probe.other_names()):
             # Nothing else would notice a forgotten name, and the handler would get every result again.
             acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
             if acknowledged.deliveries:

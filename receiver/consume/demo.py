@@ -25,8 +25,8 @@ from orbit.sdk import (
     TaskState,
     new_operation_key,
 )
-from receiver.inbox.outcome import Applied, EventRefused
-from receiver.inbox.settle import Undecided, settle
+from receiver.inbox.outcome import Applied, EventRefused, Undecided
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.statements import SELECT_VIEW
 from receiver.inbox.store import Store
 from receiver.setup.binding import read_database
@@ -175,21 +175,17 @@ class Demo:
         event = delivery.event
         if event.task_id != self._task_id:
             raise DemoFailed(f"received an event of another task, {event.task_id}; use a queue that nobody else uses")
-        first = await self._settle(delivery)
-        self._repeated = await self._settle(delivery)
+        first = await self._store_once(delivery)
+        self._repeated = await self._store_once(delivery)
         _log.info("stored twice", event_id=event.event_id, first=str(first.outcome), then=str(self._repeated.outcome))
         if not first.applied or not self._repeated.duplicate:
             raise DemoFailed(f"the event was {first.outcome}, then {self._repeated.outcome}")
         return event.event_id
 
-    async def _settle(self, delivery: Delivery) -> Applied:
-        return await settle(
-            self._store,
-            delivery.event,
-            lease_until=lease_clock.from_monotonic(delivery.deadline),
-            limit_until=self._limit,
-            draining=self._interrupted,
-        )
+    async def _store_once(self, delivery: Delivery) -> Applied:
+        deadline = min(self._limit, lease_clock.from_monotonic(delivery.deadline))
+        async with InboxQueue(self._store, draining=self._interrupted) as queue:
+            return await queue.apply(delivery.event, deadline=deadline)
 
     def _refuse_invalid(self, delivery: InvalidDelivery) -> None:
         self._fail(f"delivery {delivery.delivery_id} has an invalid event: {delivery.error}")
@@ -217,7 +213,7 @@ class Demo:
         return str(state), int(applied_events)
 
 
-async def demo(settings: Settings, interrupted: asyncio.Event, *, kind: type[Demo] = Demo) -> Report | None:
+async def demo(settings: Settings, interrupted: asyncio.Event) -> Report | None:
     """Run the demo within 20 s, plus 5 s to stop its consumer. Return None if it was interrupted.
 
     Raises the exceptions of `Demo.run`, and DemoFailed if the time is over.
@@ -226,7 +222,7 @@ async def demo(settings: Settings, interrupted: asyncio.Event, *, kind: type[Dem
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-demo") as lane,
     ):
-        running = asyncio.create_task(kind(settings, client, lane, interrupted=interrupted).run(), name="demo")
+        running = asyncio.create_task(Demo(settings, client, lane, interrupted=interrupted).run(), name="demo")
         waiting = asyncio.create_task(interrupted.wait(), name="demo-interrupted")
         try:
             await asyncio.wait({running, waiting}, timeout=TOTAL_S, return_when=asyncio.FIRST_COMPLETED)

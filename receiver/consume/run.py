@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -17,21 +17,21 @@ from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
 from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
-from receiver.consume.deliveries import Receiver
-from receiver.consume.recovery import recover
-from receiver.inbox.groups import GroupedStore
+from receiver.consume.deliveries import DeliveryHandler
+from receiver.consume.early_retry import EarlyRetry
 from receiver.inbox.outcome import Outcome
-from receiver.inbox.policy import IN_HAND, IN_HAND_BYTES, IN_HAND_HANDLED
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
-from receiver.observe.outage import Outage
+from receiver.observe.tally import Tally
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.loss.watch import LossWatch
 from receiver.repair.replay import replay_missing
 from receiver.setup.binding import admit, bind, check_binding
-from receiver.setup.startup import check_handler_tables, database_checks
+from receiver.setup.probe import Probe
+from receiver.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -48,6 +48,12 @@ if TYPE_CHECKING:
 
 TRANSACTIONS: Final = 4
 """So many transactions run at once."""
+IN_HAND: Final = 768
+"""Three sets: one on its way, one in a transaction, one being acknowledged."""
+IN_HAND_HANDLED: Final = 256
+"""A handler is slower, and other receivers can take the rest of the window meanwhile."""
+IN_HAND_BYTES: Final = 16 * 1024 * 1024
+"""64 of the largest results."""
 DRAIN_S: Final = 10.0
 CLOSE_S: Final = 2.0
 """Time at the end of the drain for closing the connections. A WebSocket whose other side hangs needs 1 s of it."""
@@ -68,15 +74,14 @@ async def consume(
     settings: ConsumeSettings,
     shutdown: Shutdown,
     *,
-    store_type: type[GroupedStore] = GroupedStore,
     http: Address | None = None,
     page: ServePage | None = None,
-    started: Callable[[Monitor], None] = lambda _: None,
+    while_ready: Callable[[Monitor], AbstractAsyncContextManager[object]] = nullcontext,
 ) -> None:
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
-    With `http`, answer requests for metrics and health there. With `page`, serve the page for people. `started` is
-    called when all checks have passed.
+    With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
+    `while_ready` lasts from when all checks have passed until the end of the drain.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, OrbitError or DatabaseError before it
     takes any deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the
@@ -89,30 +94,27 @@ async def consume(
         Lane(settings.dsn, name="receiver-quarantine", hosts=lanes.hosts) as keeping,
         AsyncExitStack() as stack,
     ):
-        probe = probing, Store(probing, **settings.for_store)
-        store = store_type(lanes, **settings.for_store)
-        # By then every handler has ended: nobody waits for what is still under way.
-        stack.push_async_callback(store.close, within_s=0)
-        outage = Outage()
+        probe = Probe(probing, **settings.for_store)
+        store = Store(lanes, **settings.for_store)
+        quarantine = Quarantine(lanes, **settings.scope)
+        queue = InboxQueue(store, TRANSACTIONS, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
+        await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
-        receiver = Receiver(
-            store,
-            draining=shutdown.drain,
-            outage=outage,
-            keep=keeper.keep,
-            name=settings.consumer_name,
-            subscription_id=settings.subscription_id,
+        tally = Tally()
+        handler = DeliveryHandler(
+            queue, tally, keeper.keep, name=settings.consumer_name, subscription_id=settings.subscription_id
         )
         consumer = EventConsumer(
             client,
             settings.subscription_id,
-            SetHandler(receiver, IN_HAND, IN_HAND_BYTES),
-            concurrency=IN_HAND_HANDLED if store.has_handler else IN_HAND,
+            SetHandler(handler, IN_HAND, IN_HAND_BYTES),
+            concurrency=IN_HAND if settings.handler is None else IN_HAND_HANDLED,
             prefetch=0,
-            renew_s=0,  # a transaction is much shorter than a lease, and `policy` keeps all tries within it
-            on_invalid=receiver.invalid,
+            renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
+            on_invalid=handler.invalid,
         )
+        early = EarlyRetry(client, settings.subscription_id, queue, tally)
         loss = LossWatch(
             LossCheck(client, lanes, settings.scope, settings.subscription_id),
             lanes,
@@ -123,11 +125,11 @@ async def consume(
             loss=loss,
             consumer=consumer,
             store=store,
-            quarantine=Quarantine(lanes, **settings.scope),
+            quarantine=quarantine,
             keeper=keeper,
             lanes=lanes,
-            outage=outage,
-            tally=receiver.tally,
+            database=queue.health,
+            tally=tally,
             draining=shutdown.drain,
         )
         stack.push_async_callback(monitor.close)
@@ -137,7 +139,7 @@ async def consume(
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
         checked = await shutdown.unless(_check_both(client, settings, probe, lanes))
-        if not checked or not await shutdown.unless(loss.start()):
+        if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
         _log.info(
@@ -148,11 +150,10 @@ async def consume(
             handler="none" if settings.handler is None else called(settings.handler).__qualname__,
         )
         try:
-            watch = recover(outage, consumer, store, probe)
-            started(monitor)
-            await _run(consumer, watch, shutdown)
+            async with while_ready(monitor):
+                await _run(consumer, [queue.health.watch(probe, consumer), early.run()], shutdown)
         finally:
-            _report_end(consumer.counts, receiver.tally.outcomes)
+            _report_end(consumer.counts, tally.outcomes)
 
 
 async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
@@ -196,18 +197,16 @@ async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(delay_s)
 
 
-async def _check_both(
-    client: OrbitClient, settings: ConsumeSettings, probe: tuple[Lane, Store], lanes: LanePool
-) -> None:
+async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Probe, lanes: LanePool) -> None:
     subscription = await _reach_orbit(partial(find_subscription, client, settings))
-    for check in database_checks(*probe).values():
+    for check in probe.checks().values():
         await check()
     if settings.handler is not None:
-        await check_handler_tables(probe[0])
-    if binding := await _reach_orbit(partial(bind, client, probe[0], settings, subscription)):
+        await check_handler_tables(probe.lane)
+    if binding := await _reach_orbit(partial(bind, client, probe.lane, settings, subscription)):
         # A lane connects again without an outage, so each connection is checked.
         lanes.hosts.admit = partial(admit, binding, settings)
-    if names := await probe[1].other_names():
+    if names := await probe.other_names():
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
@@ -218,23 +217,22 @@ async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSetting
     await replay_missing(client, settings)
 
 
-async def _run(consumer: EventConsumer, watch: Coroutine[Any, Any, Never], shutdown: Shutdown) -> None:
-    """Run the consumer, and the tasks that resume and stop it. All of them end before this returns."""
+async def _run(consumer: EventConsumer, watches: list[Coroutine[Any, Any, Never]], shutdown: Shutdown) -> None:
+    """Run the consumer, and the tasks that watch and stop it. All of them end before this returns."""
+    # A watch only ends with an exception. The consumer must then end too, because nothing might resume it.
+    needed = [asyncio.create_task(one, name="receiver-watch") for one in watches]
     running = asyncio.create_task(consumer.run(), name="receiver-consumer")
-    watching = asyncio.create_task(watch, name="receiver-outage")
-    helpers = [
-        watching,
+    stopping = [
         asyncio.create_task(_stop_at(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
         asyncio.create_task(_stop_at(shutdown.hard, consumer, 0), name="receiver-hard-stop"),
     ]
     try:
-        await asyncio.wait({running, watching}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({running, *needed}, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in (running, *helpers):
+        for task in (running, *needed, *stopping):
             task.cancel()
-        await asyncio.wait({running, *helpers})
-    for task in (watching, running):
-        # The watch only ends with an exception. Without it, nothing would resume the consumer.
+        await asyncio.wait({running, *needed, *stopping})
+    for task in (*needed, running):
         if not task.cancelled():
             await task
 

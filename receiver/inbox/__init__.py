@@ -1,10 +1,12 @@
 """The inbox and the view: store an event in both tables, in one transaction.
 
-outcome, record, policy     no I/O: the possible outcomes, the rows of an event, what to do after a failure
+queue                       forms groups of events, and repeats their transactions
+decision                    no I/O: what becomes of an event after a try
+health                      whether the database works, and which COMMITs got no answer
+store, calls                the transaction, and the calls of the handler in it
+outcome, record             no I/O: the possible outcomes, and the rows of an event
 schema, statements          the two tables and the SQL of the transaction
 event_sql, view_sql         all other SQL of each table, which `access` runs
-store                       the transaction
-settle                      repeats it until the outcome of an event is known
 
-The receiver's commands import it. Only `settle` may use the SDK.
+Nothing here knows the SDK.
 """

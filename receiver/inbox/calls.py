@@ -8,14 +8,14 @@ same server, and some proxies have ids of their own. In any doubt, nothing is ki
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
-from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
+from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.runtime.exceptions import line_of
 from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.policy import HANDLER_S
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
@@ -28,6 +28,15 @@ T = TypeVar("T")
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[None]]"
 """Writes more rows for an event in its transaction. Raises HandlerFailed and StatementFailed."""
 
+HANDLER_S: Final = 4.0
+"""Running out of time is only the handler's failure if it had at least so long for this event."""
+GROUP_S: Final = 0.25
+GROUP_LIMIT_S: Final = 1.0
+"""The handler's time for a whole group: the aim, and the limit. Others wait 2 s for the rows that it has locked."""
+LARGEST_HANDLED: Final = 64
+"""A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another."""
+SHORT_TRY_S: Final = 0.05
+"""MySQL waits at least a second for a lock, so only the client can give up sooner."""
 COMMIT_S: Final = 0.25
 """The handler must leave so much of the transaction's time."""
 ANSWER_S: Final = 2.0
@@ -42,15 +51,18 @@ _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is no
 
 
 class Calls:
-    """Runs one transaction until `deadline` on the loop's clock. All its calls together take at most `limit_s`.
+    """Runs one transaction until `deadline` on the loop's clock. Each call of a short try takes at most `short_s`.
 
     `done` calls have returned, after `took_s` in total. `current` is the event whose call has not.
     """
 
-    def __init__(self, on_result: OnResult, deadline: float, limit_s: float = float("inf")) -> None:
+    def __init__(
+        self, on_result: OnResult, deadline: float, *, grouped: bool = False, short_s: float = math.inf
+    ) -> None:
         self._on_result = on_result
         self._deadline = deadline
-        self._limit_s = limit_s
+        self._limit_s = GROUP_LIMIT_S if grouped else math.inf
+        self._short_s = short_s
         self._now = asyncio.get_running_loop().time
         self._since = self._now()
         self._had_s = 0.0
@@ -86,7 +98,7 @@ class Calls:
             self._session = session_id, server
         begun = self._now()
         self.current = event
-        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s)
+        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s, self._short_s)
         async with asyncio.timeout(self._had_s) as limit:
             try:
                 await self._on_result(transaction, event)
@@ -101,6 +113,14 @@ class Calls:
         self.current = None
         self.done += 1
         self.took_s += took_s
+
+    def stuck(self, error: Exception) -> bool:
+        """Whether a call that had its usual time has waited in vain, and is not just the last one of a slow group."""
+        if self.current is None or self._short_s < math.inf:
+            return False
+        if self.overrun is not None:
+            return self._had_s > self.took_s
+        return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
     async def _clean_up(self, lane: Lane | LanePool) -> bool:
         """End a statement that got no answer, if there is one. Return false if the database was the reason."""
@@ -127,3 +147,28 @@ class Calls:
                 await other.execute(_KILL, {"id": session_id})
                 return bool(command != "Sleep" or time_s < SILENT_S)
         return True
+
+
+class Pace:
+    """Learns how fast the handler is, and so how many events it gets in one transaction."""
+
+    def __init__(self) -> None:
+        self.group_size = 8
+        self._call_s = 0.0
+
+    @property
+    def short_try_s(self) -> float:
+        """The time after which a call is unusually long."""
+        return max(SHORT_TRY_S, 4 * self._call_s)
+
+    def learn(self, calls: Calls, error: Exception | None) -> None:
+        """Learn from a transaction that has ended, perhaps with an error."""
+        if calls.done:
+            self._call_s = calls.took_s / calls.done
+        if error is None and calls.done:
+            self.group_size = min(LARGEST_HANDLED, 2 * self.group_size, int(GROUP_S / max(self._call_s, 1e-6)))
+        elif calls.overrun is not None:
+            self.group_size = int(calls.done * GROUP_S / GROUP_LIMIT_S)
+        elif calls.current is not None:  # all calls before the failing one were in vain
+            self.group_size //= 2
+        self.group_size = max(1, self.group_size)

@@ -1,19 +1,22 @@
 """The possible outcomes of an event. Code, logs, metrics and documentation use the same words.
 
-    EventRefused           the event was not stored, and trying again at once would not help; it is logged each time
-    ├── InvalidEvent       it is not a result event for this receiver
-    ├── EventConflict      the inbox has the same event id with other content
-    ├── VersionConflict    the view has the same task version from another event
-    └── HandlerFailed      your own function raised an exception
-
-For database errors, see CommitUnconfirmed and NotCommitted in `orbit.mysql.errors`.
+EventRefused           the event was not stored, and trying again at once would not help; it is logged each time
+├── InvalidEvent       it is not a result event for this receiver
+├── EventConflict      the inbox has the same event id with other content
+├── VersionConflict    the view has the same task version from another event
+├── HandlerFailed      your own function raised an exception
+└── Discarded          a person has decided that it is not needed
+Undecided              the database has not stored the event in time, or has not confirmed it
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+if TYPE_CHECKING:
+    from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 
 
 class Outcome(StrEnum):
@@ -70,6 +73,12 @@ class EventRefused(Exception):
     """This event was not applied. The exception has ids and digests, but no content."""
 
     outcome: ClassVar[Outcome]
+
+
+class Discarded(EventRefused):
+    """The quarantine has this event as discarded, but Orbit still delivers it."""
+
+    outcome = Outcome.INVALID
 
 
 class InvalidEvent(EventRefused):
@@ -142,11 +151,33 @@ class HandlerFailed(EventRefused):
         self.errno = errno
 
     @property
-    def cause(self) -> str:
-        """What went wrong, and where."""
+    def signature(self) -> str:
+        """What was raised, and where. It is the same for all events that fail in the same way."""
         error = "" if self.errno is None else f" with MySQL error {self.errno}"
-        reason = f": {self.reason}" if self.reason else ""
-        return f"{self.exception}{error} at {self.line}{reason}"
+        return f"{self.exception}{error} at {self.line}"
+
+    @property
+    def cause(self) -> str:
+        """The same with the reason."""
+        return f"{self.signature}: {self.reason}" if self.reason else self.signature
 
     def __str__(self) -> str:
         return f"the handler failed for event {self.event_id}: {self.cause}"
+
+
+class Undecided(Exception):
+    """`outcome` is unconfirmed if a COMMIT got no answer, invalid if the database refuses values, else unavailable."""
+
+    def __init__(self, outcome: Outcome, failure: CommitUnconfirmed | NotCommitted) -> None:
+        super().__init__(outcome, failure)
+        self.outcome = outcome
+        self.failure = failure
+
+    def __str__(self) -> str:
+        return f"{self.outcome}: {self.failure}"
+
+
+def facts_of(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
+    """Return what a line of the log says about a failure of the database."""
+    name = type(failure).__name__
+    return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": failure.reason or None}

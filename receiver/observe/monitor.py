@@ -6,6 +6,7 @@ docs/metrics.md explains each metric and each check.
 from __future__ import annotations
 
 from importlib.metadata import version
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import BUDGET_SPENT, DatabaseError, Kind
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
+    from receiver.inbox.health import Health
     from receiver.inbox.store import Store
-    from receiver.observe.outage import Outage
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
@@ -59,7 +60,7 @@ class Monitor:
         quarantine: Quarantine,
         keeper: Keeper,
         lanes: LanePool,
-        outage: Outage,
+        database: Health,
         tally: Tally,
         draining: asyncio.Event,
         loss: LossWatch | None = None,
@@ -71,7 +72,7 @@ class Monitor:
         self._lanes = lanes
         self.hosts = lanes.hosts
         """What the receiver's connections know about the database's primary."""
-        self._outage = outage
+        self._health = database
         self.tally = tally
         self._loss = loss
         self._draining = draining
@@ -88,6 +89,11 @@ class Monitor:
         """At least so many acknowledged events are not stored. None if this is not known."""
         return None if self._loss is None else self._loss.missing
 
+    @property
+    def oldest_doubt_s(self) -> float:
+        """For how many seconds it has been unknown whether an event is stored; 0 without any."""
+        return self._health.oldest_doubt_s
+
     async def close(self) -> None:
         """End a question to the database that is under way."""
         await self._database.close()
@@ -96,8 +102,8 @@ class Monitor:
     async def checks(self) -> dict[str, str | None]:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
-        failure = self._outage.breaker.failure
-        away = self._outage.lasts
+        failure = self.tally.handler_failure
+        away = self._health.outage
         return {
             "database": database,
             "orbit": None if self.consumer.connected else "not connected",
@@ -112,22 +118,22 @@ class Monitor:
 
     async def metrics(self) -> Page:
         """Answer with the current values."""
-        if self.tally.doubts:
+        if self._health.in_doubt:
             await self._database.get()
         return metrics.page(self._collect(await self.quarantined()))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
-        return None if self._outage.lasts else await self._quarantined.get()
+        return None if self._health.outage else await self._quarantined.get()
 
     async def _ask(self) -> str | None:
-        """Return why the database cannot be used, or None. Settle the events in doubt, or not stored yet, that it has.
+        """Return why the database cannot be used, or None. Settle the events in doubt that it has.
 
         A row that can be read is committed, so its event needs no further delivery to be sure of.
         """
         try:
-            asked = [*self.tally.in_doubt(LOOK_UP), *self.tally.failed]
-            self.tally.recorded(*await self._store.recorded(asked, budget_s=ANSWER_S))
+            asked = list(islice(self._health.in_doubt, LOOK_UP))
+            self._health.settled(await self._store.recorded(asked, budget_s=ANSWER_S))
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
                 return f"no answer within {ANSWER_S:.0f} s"
@@ -197,12 +203,14 @@ class Monitor:
             "receiver_commit_unconfirmed_total", "COMMITs that got no answer.", self._lanes.tally.unconfirmed
         )
         yield metrics.gauge(
-            "receiver_unconfirmed_events", "Events of which it is unknown whether they are stored.", tally.doubts
+            "receiver_unconfirmed_events",
+            "Events of which it is unknown whether they are stored.",
+            len(self._health.in_doubt),
         )
         yield metrics.gauge(
             "receiver_oldest_unconfirmed_seconds",
             "For how long the oldest of them has been in doubt; 0 without any.",
-            tally.oldest_doubt_s,
+            self.oldest_doubt_s,
         )
         yield metrics.gauge(
             "receiver_inflight_events",
@@ -221,7 +229,7 @@ class Monitor:
         )
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
-        stuck = self._outage.lasts or self._outage.breaker.failure is not None
+        stuck = self._health.outage or self.tally.handler_failure is not None
         yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", stuck)
         yield metrics.gauge(
             "receiver_db_pool_connections",

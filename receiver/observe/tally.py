@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import time
 from collections import Counter, deque
-from dataclasses import dataclass
-from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.distribution import Distribution
-from receiver.inbox.outcome import Outcome
+from orbit.runtime.logs import get_logger
+from receiver.inbox.outcome import REPAIR_HANDLER, Outcome
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -20,8 +19,13 @@ DURATIONS_S: Final = (0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 
 ATTEMPTS: Final = (0, 1, 2, 5, 10, 20, 50, 100)
 
 PERIOD_S: Final = 15
-IN_DOUBT_MAX: Final = 1000
-REFUSED_MAX: Final = 100
+
+FAILURES: Final = 3
+"""If the handler fails for so many new events in a row, it is reported to fail for every event."""
+QUIET_S: Final = 90.0
+"""After so long without a failure, the failed events are gone, and there is nothing to report."""
+
+_log: Final = get_logger(__name__)
 
 
 class Totals(NamedTuple):
@@ -59,20 +63,8 @@ class Periods:
         return [found.get(period, Totals(0, 0)) for period in range(newest - self._number + 1, newest + 1)]
 
 
-@dataclass(slots=True)
-class Refused:
-    """An event that was refused, and was not stored since. `at` is the last time, of `time.time()`."""
-
-    event_id: str
-    task_id: str | None
-    outcome: Outcome
-    reason: str
-    at: float
-    times: int = 1
-
-
 class Tally:
-    """Counts events by outcome, and remembers those whose COMMIT got no answer until it is known what became of them.
+    """Counts events by outcome.
 
     `ages` are seconds from the change of a task to the COMMIT of its event, by the clocks of the platform's database
     and of this machine. `durations` are seconds from the start of a handler to the COMMIT. `last_applied` is when an
@@ -80,8 +72,7 @@ class Tally:
     `last_age_s` its age. `last_attempts` counts events that were not stored although it was their last attempt, and
     `attempts_left` has how many each event had left that was not stored.
 
-    `quarter` and `day` count the events of the last 15 minutes and 24 hours. `refused` has the last events that were
-    refused, by id.
+    `quarter` and `day` count the events of the last 15 minutes and 24 hours.
     """
 
     def __init__(self) -> None:
@@ -89,7 +80,6 @@ class Tally:
         self.quarter = Periods(PERIOD_S, 60)
         self.day = Periods(60 * PERIOD_S, 96)
         self._period_until = 0.0
-        self.refused: dict[str, Refused] = {}
         self.ages = Distribution(AGES_S)
         self.durations = Distribution(DURATIONS_S)
         self.last_applied = 0.0
@@ -97,7 +87,8 @@ class Tally:
         self.last_age_s = 0.0
         self.last_attempts = 0
         self.attempts_left = Distribution(ATTEMPTS)
-        self._in_doubt: dict[str, float] = {}
+        self._failures_in_a_row = 0
+        self._last_failure = "", 0.0
 
     def count(self, outcome: Outcome, events: int = 1) -> None:
         """Count events."""
@@ -120,20 +111,21 @@ class Tally:
         periods = self.quarter.counts(time.monotonic(), self.totals)
         return Totals(sum(one.stored for one in periods), sum(one.others for one in periods))
 
-    def refuse(self, event_id: str, task_id: str | None, outcome: Outcome, reason: str) -> None:
-        """Remember that an event was refused. `reason` must not contain anything from the event's result."""
-        before = self.refused.pop(event_id, None)
-        times = 1 if before is None else before.times + 1
-        self.refused[event_id] = Refused(event_id, task_id, outcome, reason, time.time(), times)
-        if len(self.refused) > REFUSED_MAX:
-            del self.refused[next(iter(self.refused))]
+    @property
+    def handler_failure(self) -> str | None:
+        """While the handler fails for every event: its last exception and line."""
+        cause, at = self._last_failure
+        return cause if self._failures_in_a_row >= FAILURES and time.monotonic() - at < QUIET_S else None
+
+    def handler_failed(self, cause: str, *, new: bool) -> None:
+        """Record a failure of the handler. An event that has failed before says nothing about the others."""
+        self._last_failure = cause, time.monotonic()
+        self._failures_in_a_row += new
+        if new and self._failures_in_a_row == FAILURES:
+            _log.error("handler fails for every event", reason=cause, todo=REPAIR_HANDLER)
 
     def stored(self, event: Event, applied: Applied, begun: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""
-        if self._in_doubt:
-            self.settled(event.event_id)
-        if self.refused:
-            self.refused.pop(event.event_id, None)
         self.durations.add(time.monotonic() - begun)
         if not applied.duplicate:
             now = time.time()
@@ -142,38 +134,6 @@ class Tally:
             self.ages.add(self.last_age_s)
             if applied.applied:
                 self.last_applied = now
-
-    def doubt(self, event_id: str) -> None:
-        """Record that a COMMIT of this event got no answer."""
-        if len(self._in_doubt) < IN_DOUBT_MAX:
-            self._in_doubt.setdefault(event_id, time.monotonic())
-
-    def settled(self, *event_ids: str) -> None:
-        """Record that the outcome of these events is known."""
-        for event_id in event_ids:
-            self._in_doubt.pop(event_id, None)
-
-    def recorded(self, *event_ids: str) -> None:
-        """Record that the inbox has these events, perhaps from another receiver."""
-        self.settled(*event_ids)
-        for event_id in {*event_ids}.intersection(self.failed):
-            del self.refused[event_id]
-
-    @property
-    def failed(self) -> list[str]:
-        """The ids of the refused events for which the handler failed. When the inbox has them, it works again."""
-        return [one.event_id for one in self.refused.values() if one.outcome is Outcome.HANDLER_FAILED]
-
-    def in_doubt(self, most: int) -> list[str]:
-        """Return the ids of the events whose outcome is unknown, the oldest first."""
-        return list(islice(self._in_doubt, most))
-
-    @property
-    def doubts(self) -> int:
-        """The number of events whose outcome is unknown."""
-        return len(self._in_doubt)
-
-    @property
-    def oldest_doubt_s(self) -> float:
-        """For how many seconds the oldest of them has been in doubt; 0 without any."""
-        return time.monotonic() - next(iter(self._in_doubt.values())) if self._in_doubt else 0.0
+                if self._failures_in_a_row >= FAILURES:
+                    _log.info("handler works again")
+                self._failures_in_a_row = 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import InvalidJSON, InvalidValue
@@ -10,7 +9,7 @@ from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
 from receiver.inbox.outcome import InvalidEvent, Outcome
-from receiver.inbox.settle import settle
+from receiver.inbox.queue import InboxQueue
 
 if TYPE_CHECKING:
     from receiver.inbox.outcome import Applied
@@ -31,13 +30,14 @@ async def retry(store: Store, quarantine: Quarantine, delivery_id: str) -> Appli
     if found is None:
         return None
     entry, text = found
-    if entry.reason == Outcome.HANDLER_FAILED and not store.has_handler:
+    if entry.reason == Outcome.HANDLER_FAILED and store.on_result is None:
         raise SettingsError("RECEIVER_HANDLER", "is not set, so the event would be stored without your rows")
     try:
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
-    applied = await settle(store, event, lease_until=lease_clock.now() + WITHIN_S, draining=asyncio.Event())
+    async with InboxQueue(store) as queue:
+        applied = await queue.apply(event, deadline=lease_clock.now() + WITHIN_S)
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

@@ -7,7 +7,7 @@ the store decides, also if a receiver stores it at the same moment. No position 
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import zip_longest
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import NotCommitted, Stage
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
@@ -26,11 +26,10 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.inbox import state
-from receiver.inbox.groups import GroupedStore, NoTurn
-from receiver.inbox.outcome import Applied, EventRefused, Outcome
-from receiver.inbox.policy import CALL_S
-from receiver.inbox.settle import Settling, Undecided
-from receiver.inbox.store import Store, Verdict
+from receiver.inbox.decision import Acknowledge, QueueTimeout
+from receiver.inbox.outcome import EventRefused, Outcome
+from receiver.inbox.queue import Entry, InboxQueue
+from receiver.inbox.store import CALL_S, Store
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.repair.prune.pruned import pruned_until
@@ -97,13 +96,11 @@ async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIter
     async with (
         LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
         LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
-        AsyncExitStack() as stack,
+        InboxQueue(Store(lanes, **settings.for_store), TRANSACTIONS) as queue,
     ):
         if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
             lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
-        store = GroupedStore(lanes, **settings.for_store)
-        stack.push_async_callback(store.close, within_s=0)
-        yield Replay(client, settings.subscription_id, store, aside, settings.scope)
+        yield Replay(client, settings.subscription_id, queue, aside, settings.scope)
 
 
 class Replay:
@@ -113,16 +110,15 @@ class Replay:
     """
 
     def __init__(
-        self, client: OrbitClient, subscription_id: str, store: GroupedStore, aside: LanePool, scope: dict[str, str]
+        self, client: OrbitClient, subscription_id: str, queue: InboxQueue, aside: LanePool, scope: dict[str, str]
     ) -> None:
         self._client = client
         self._subscription_id = subscription_id
-        self._store = store
+        self._queue = queue
         self._aside = aside
         self._scope = scope
         self._inbox = Store(aside, **scope, on_result=None)
         self._quarantine = Quarantine(aside, **scope)
-        self._never = asyncio.Event()
         self._read_size = FIRST_READ
         self.counts = Replayed()
 
@@ -223,29 +219,23 @@ class Replay:
 
     async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
         """Store or refuse events. Return those that only waited behind others."""
-        verdicts: dict[int, Verdict] = {}
-        await Settling(
-            self._store,
-            [event for _, event in events],
-            lambda positions, verdict: verdicts.update(dict.fromkeys(positions, verdict)),
-            lease_until=lease_clock.now() + PATIENCE_S,
-            draining=self._never,
-        ).run()
-        left = []
-        for position, verdict in verdicts.items():
-            match verdict:
-                case Applied(outcome=outcome):
-                    self.counts.duplicate += outcome is Outcome.DUPLICATE
-                    self.counts.applied += outcome is Outcome.APPLIED
-                    self.counts.stale += outcome is Outcome.STALE
-                case EventRefused():
-                    await self._refuse(*events[position], verdict.outcome, verdict)
-                case Undecided(failure=NoTurn(stage=Stage.OPENING)):  # not a lock that stays
-                    left.append(events[position])
-                case Undecided(outcome=Outcome.INVALID):
-                    await self._refuse(*events[position], verdict.outcome, verdict.failure)
-                case _:
-                    raise verdict.failure if isinstance(verdict, Undecided) else verdict
+        deadline, left = lease_clock.now() + PATIENCE_S, []
+        entries = [Entry(event=event, position=place, deadline=deadline) for place, (_, event) in enumerate(events)]
+        async with aclosing(self._queue.put(entries)) as decisions:
+            async for decision, decided in decisions:
+                those = [events[one.position] for one in decided]
+                if isinstance(decision, Acknowledge):
+                    outcome = decision.applied.outcome
+                    self.counts.duplicate += len(those) * (outcome is Outcome.DUPLICATE)
+                    self.counts.applied += len(those) * (outcome is Outcome.APPLIED)
+                    self.counts.stale += len(those) * (outcome is Outcome.STALE)
+                elif isinstance(decision.error, QueueTimeout):
+                    left += those
+                elif isinstance(decision.error, EventRefused) or decision.outcome is Outcome.INVALID:
+                    for one in those:
+                        await self._refuse(*one, decision.outcome, decision.error)
+                else:
+                    raise decision.error
         return left
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:

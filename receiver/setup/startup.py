@@ -10,7 +10,6 @@ problem, because the `Store` does not use any value that a trigger can change.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.checks.server import Problem, Requirements, check_settings, explain
@@ -21,11 +20,10 @@ from orbit.runtime.logs import get_logger
 from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
-    from receiver.inbox.store import Store
 
 CALL_S: Final = 10.0
 
@@ -113,18 +111,6 @@ async def check_handler_tables(lane: Lane) -> None:
         _log.warning("time zones differ", reason=zones[0], todo=zones[1])
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
-
-
-def database_checks(lane: Lane, store: Store) -> Mapping[str, Callable[[], Awaitable[object]]]:
-    """Return everything that is checked in the database before the first delivery, in this order.
-
-    Each check raises DatabaseRefused, NotCommitted or CommitUnconfirmed.
-    """
-    return {
-        "server and tables": partial(check_at_start, lane),
-        "storing an event": store.rehearse,
-        "COMMIT": store.prove_commit,
-    }
 
 
 async def check_again(lane: Lane) -> None:

@@ -1,0 +1,86 @@
+"""Notice that the cause of failed events is repaired, so that they need not wait for hours until their next attempt.
+
+A restart may bring new code, so it makes all of them due. After that, the receiver now and then reads one event of each
+cause from Orbit and tries it without a delivery. If that is stored, the others of its cause become due. Neither way
+uses an attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger
+from orbit.sdk import OrbitError
+from receiver.consume.deliveries import DISCARDED, report_stored
+from receiver.inbox.decision import Acknowledge
+from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.queue import Entry
+from receiver.repair.loss.frozen import frozen
+
+if TYPE_CHECKING:
+    from typing import Never
+
+    from orbit.sdk import OrbitClient
+    from receiver.inbox.queue import InboxQueue
+    from receiver.observe.tally import Tally
+
+EVERY_S: Final = 15.0
+CAUSES: Final = 16
+"""Of more causes than this, each round tries a random choice."""
+
+_log: Final = get_logger(__name__)
+
+
+class EarlyRetry:
+    """The early tries of one receiver. An older node refuses its requests; it does not delay deliveries either."""
+
+    def __init__(self, client: OrbitClient, subscription_id: str, queue: InboxQueue, tally: Tally) -> None:
+        self._client = client
+        self._subscription_id = subscription_id
+        self._queue = queue
+        self._tally = tally
+
+    async def start(self) -> None:
+        """Make all failed events due. If Orbit does not answer, the rounds find a repair too. Safe to cancel."""
+        with suppress(OrbitError):
+            await self._make_due(None)
+
+    async def run(self) -> Never:
+        """Try again and again. Safe to cancel."""
+        while True:
+            await asyncio.sleep(EVERY_S)
+            with suppress(OrbitError):  # the consumer reports when Orbit is away
+                await self._round()
+
+    async def _round(self) -> None:
+        failures = await self._client.list_failures(self._subscription_id)
+        groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED]
+        if not groups or self._queue.health.outage:
+            return
+        if not (await self._client.get_subscription(self._subscription_id)).enabled:
+            return  # who pauses a subscription expects that nothing is stored
+        causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
+        begun, deadline = time.monotonic(), lease_clock.now() + EVERY_S
+        entries = [
+            Entry(event=event, deadline=deadline, tried_before=True, largest_group=1)
+            async for event in frozen(self._client, self._subscription_id, list(causes))
+        ]
+        repaired = []
+        async with aclosing(self._queue.put(entries)) as decisions:
+            async for decision, decided in decisions:
+                if isinstance(decision, Acknowledge):
+                    report_stored(self._tally, decision, decided, begun)
+                    repaired += [causes[one.event.event_id] for one in decided]
+                elif isinstance(decision.error, HandlerFailed):
+                    self._tally.handler_failed(decision.error.cause, new=False)
+        for cause in repaired:
+            await self._make_due(cause)
+
+    async def _make_due(self, cause: str | None) -> None:
+        if count := await self._client.retry_failed(self._subscription_id, cause=cause):
+            _log.info("failed events are due", count=count, cause=cause)

@@ -1,0 +1,217 @@
+"""Decide what becomes of an event after a try: acknowledge it, try again, release it, or pause. No I/O, no clock.
+
+An event is only tried again within its lease, so that no other consumer works on it at the same time. Whatever takes
+longer is released, and waits in Orbit, where it takes no room from other events.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from orbit.mysql.errors import (
+    BUDGET_SPENT,
+    DEADLOCK,
+    LOCK_WAIT_TIMEOUT,
+    CommitUnconfirmed,
+    Kind,
+    NotCommitted,
+    Stage,
+    classify_application,
+)
+from receiver.inbox.outcome import Applied, EventRefused, Outcome
+
+LARGEST_GROUP: Final = 256
+SHORTEST_TRY_S: Final = 0.5
+"""If less than this is left of its lease, an event is not tried again."""
+CONNECTION_TRIES: Final = 3
+"""One lost connection does not mean that the server is down. So many in a row do."""
+LONGEST_DELAY_S: Final = 4 * 3600.0
+"""With this limit, the default of ten attempts lasts nine and a half hours."""
+LONGEST_LOCK_DELAY_S: Final = 16.0
+
+_BACKOFF_S: Final = {
+    Kind.RETRY: (0.05, 1.0),
+    Kind.UNCONFIRMED: (0.1, 2.0),  # the next try can come soon, because it waits for the old session's row lock
+    Kind.RECONNECT: (0.1, 0.5),
+}
+"""The first and the longest wait after the failures that can be over a moment later."""
+
+
+class QueueTimeout(NotCommitted):
+    """The event could not wait any longer in the queue."""
+
+
+class Result(NamedTuple):
+    """How a try has ended for one event.
+
+    If a whole transaction has failed, `group` is the number of its events. `suspect` tells whether the handler was
+    working on this event at that moment, and is None if it was working on none. `followed` is true if a later event of
+    the same task waits behind this one.
+    """
+
+    verdict: Applied | Exception
+    group: int = 1
+    suspect: bool | None = None
+    followed: bool = False
+
+    @property
+    def shared(self) -> bool:
+        """Whether any one event of a group may be the cause, so that the failure does not count against any."""
+        if self.group == 1 or isinstance(self.verdict, CommitUnconfirmed):
+            return False
+        if not isinstance(self.verdict, NotCommitted):
+            return True
+        return self.verdict.stage is Stage.WORKING and _kind(self.verdict) not in {Kind.RECONNECT, Kind.BACK_OFF}
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class RetryState:
+    """What the tries for an event have shown so far."""
+
+    deadline: float
+    """The end of its lease, or of its caller's patience, on the lease clock."""
+    attempt: int = 0
+    epoch: int = 0
+    """Those of its delivery. They are 0 for an event that has no lease, and so cannot wait in Orbit."""
+    tries: int = 0
+    failure: CommitUnconfirmed | NotCommitted | None = None
+    """Why the last try has failed."""
+    started: bool = False
+    """Whether any try has reached the database."""
+    in_doubt: bool = False
+    """Whether any COMMIT got no answer. Later failures do not change this, because that COMMIT may have succeeded."""
+    largest_group: int = LARGEST_GROUP
+    short_try: bool = False
+    """Whether its call of the handler is interrupted as soon as it takes unusually long."""
+
+    def note(self, failure: CommitUnconfirmed | NotCommitted) -> None:
+        """Count a try that has failed."""
+        self.tries += 1
+        self.failure = failure
+        self.in_doubt |= isinstance(failure, CommitUnconfirmed)
+        self.started |= isinstance(failure, CommitUnconfirmed) or failure.stage is not Stage.OPENING
+
+
+class Conditions(NamedTuple):
+    """What a decision needs to know about the receiver. `jitter` is a random number in [0, 1)."""
+
+    now: float
+    draining: bool = False
+    outage: bool = False
+    jitter: float = 1.0
+
+    def rule_out(self, state: RetryState) -> bool:
+        """Whether an event gets no further try. In an outage, only those go on that may have left something behind."""
+        return self.draining or (self.outage and not state.started)
+
+
+class Acknowledge(NamedTuple):
+    """The event is committed."""
+
+    applied: Applied
+
+
+class TryAgain(NamedTuple):
+    """Keep the event's place in the queue, and try it after `delay_s` in a group of at most `largest_group`."""
+
+    delay_s: float
+    largest_group: int
+
+
+class Release(NamedTuple):
+    """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease."""
+
+    outcome: Outcome
+    error: Exception
+    uses_attempt: bool
+    delay_s: float | None
+
+
+class Pause(NamedTuple):
+    """Release the event, and take no others until the database can be used again, so that they lose no attempts."""
+
+    outcome: Outcome
+    error: CommitUnconfirmed | NotCommitted
+    uses_attempt: bool
+
+
+Decision = Acknowledge | TryAgain | Release | Pause
+
+
+def decide(state: RetryState, result: Result, conditions: Conditions) -> Decision:
+    """Decide about an event. Unless the failure is `shared`, `state` has already counted it."""
+    verdict = result.verdict
+    if isinstance(verdict, Applied):
+        return Acknowledge(verdict)
+    if _is_blocked(state, result):
+        return Release(Outcome.UNAVAILABLE, verdict, False, min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S))
+    if result.shared:
+        return TryAgain(0, _smaller_group(state, result))
+    if isinstance(verdict, QueueTimeout):
+        return _give_up(state, state.failure or verdict)
+    if isinstance(verdict, CommitUnconfirmed | NotCommitted):
+        return _after_database_failure(state, verdict, conditions)
+    outcome = verdict.outcome if isinstance(verdict, EventRefused) else Outcome.UNAVAILABLE
+    return Release(outcome, verdict, True, retry_delay(state.attempt))
+
+
+def retry_delay(attempt: int) -> float:
+    """Return for how many seconds an event waits in Orbit after this attempt has failed: 1, 4, 16, and so on."""
+    return min(LONGEST_DELAY_S, 4.0 ** min(max(attempt - 1, 0), 8))
+
+
+def _is_blocked(state: RetryState, result: Result) -> bool:
+    """Whether the event waits for a row that somebody else has locked, and should do so in Orbit."""
+    failure = result.verdict
+    if not isinstance(failure, NotCommitted) or not (result.suspect or result.group == 1):
+        return False
+    # An event in doubt may wait for its own earlier COMMIT. One that is followed would be overtaken while it is away.
+    if not state.epoch or state.in_doubt or result.followed:
+        return False
+    return failure.errno == LOCK_WAIT_TIMEOUT or (state.short_try and failure.reason == BUDGET_SPENT)
+
+
+def _smaller_group(state: RetryState, result: Result) -> int:
+    """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
+    if result.suspect is not None:
+        return 1 if result.suspect else state.largest_group
+    failure = result.verdict
+    if isinstance(failure, NotCommitted) and (_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
+        return result.group // 2
+    return 1  # each half would wait again for a row that is locked
+
+
+def _after_database_failure(
+    state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions
+) -> Decision:
+    if failure.kind is Kind.DATA or conditions.rule_out(state):
+        return _give_up(state, failure)
+    if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
+        return Pause(Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, state.started)
+    first_s, longest_s = _BACKOFF_S[failure.kind]
+    delay_s = min(longest_s, first_s * 2.0 ** min(state.tries - 1, 16)) * (0.5 + conditions.jitter / 2)
+    if conditions.now + delay_s + SHORTEST_TRY_S > state.deadline:
+        return _give_up(state, failure)
+    if isinstance(failure, CommitUnconfirmed):
+        return TryAgain(delay_s, LARGEST_GROUP)
+    waited_for_lock = failure.kind is Kind.RETRY and failure.stage is Stage.WORKING
+    return TryAgain(delay_s, 1 if waited_for_lock else state.largest_group)
+
+
+def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
+    if state.in_doubt:
+        return Release(Outcome.UNCONFIRMED, failure, True, None)
+    if failure.kind is Kind.DATA:
+        return Release(Outcome.INVALID, failure, True, retry_delay(state.attempt))
+    # Waiting for others is not the event's fault. Breaking the connection may be.
+    if state.started and failure.kind is not Kind.RETRY:
+        return Release(Outcome.UNAVAILABLE, failure, True, None)
+    return Release(Outcome.UNAVAILABLE, failure, False, 0)
+
+
+def _kind(failure: NotCommitted) -> Kind:
+    """Return the kind of a group's failure. A trigger can raise any number for one event, as a handler's SQL can."""
+    if failure.kind is Kind.BACK_OFF and failure.errno is not None:
+        return classify_application(failure.errno)
+    return failure.kind

@@ -1,0 +1,164 @@
+"""The health of the database. In an outage, the consumer pauses, and a probe finds out when the database works again.
+
+    AVAILABLE ──a COMMIT gets no answer──▶ DOUBTFUL ──an event is stored──▶ AVAILABLE
+        │                                     │ three times in a row
+        └──the database cannot be used──▶  OUTAGE  ──the probe passes──▶ AVAILABLE
+
+COMMITs have a rule of their own, because a server that waits for a replica, a quorum or its disk does everything else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, Protocol
+
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Never
+
+    from orbit.protocol.events.event import Event
+
+DOUBTS: Final = 3
+IN_DOUBT_MAX: Final = 1000
+IDLE_S: Final = 30.0
+"""If no event was stored for so long, the database is asked whether it answers."""
+FIRST_PROBE_S: Final = 2.0
+LONGEST_PROBE_S: Final = 30.0
+
+_log: Final = get_logger(__name__)
+
+
+class DatabaseState(Enum):
+    """See the top of this module."""
+
+    AVAILABLE = auto()
+    DOUBTFUL = auto()
+    OUTAGE = auto()
+
+
+class Probing(Protocol):
+    """Tests the database on a connection of its own."""
+
+    async def ping(self) -> None:
+        """Raise NotCommitted if the inbox cannot be read."""
+
+    async def passes(self, in_doubt: Event | None, probes: int) -> bool:
+        """Return whether events can be stored and committed, and log why not."""
+
+
+class Pausable(Protocol):
+    """Takes deliveries."""
+
+    def pause(self) -> None:
+        """Take no more."""
+
+    def resume(self) -> None:
+        """Take them again."""
+
+
+class Health:
+    """Knows the database's state, and the events whose COMMIT got no answer. Use it in one event loop."""
+
+    def __init__(self) -> None:
+        self.in_doubt: dict[str, float] = {}
+        """Since when each event is in doubt, by id and oldest first, on `time.monotonic()`."""
+        self.outages = 0
+        """How many have begun."""
+        self._outage = asyncio.Event()
+        self._doubts = 0
+        self._last_doubt: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
+        self._probes = 0
+        self._idle = True
+
+    @property
+    def state(self) -> DatabaseState:
+        """The state now."""
+        if self._outage.is_set():
+            return DatabaseState.OUTAGE
+        return DatabaseState.DOUBTFUL if self._doubts else DatabaseState.AVAILABLE
+
+    @property
+    def outage(self) -> bool:
+        """Whether no events can be stored now."""
+        return self.state is DatabaseState.OUTAGE
+
+    @property
+    def oldest_doubt_s(self) -> float:
+        """For how many seconds the oldest event has been in doubt; 0 without any."""
+        return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
+
+    def failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
+        """Begin an outage. The first failure is logged, and stands for all that follow."""
+        if not self.outage:
+            facts = {"errno": failure.errno, "kind": str(failure.kind), "reason": failure.reason or None}
+            _log.warning("database unavailable", **facts, paused=True)
+            self._begin_outage()
+
+    def unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
+        """Record a failure after which it is unknown whether `event` is committed. That of a group counts once."""
+        if len(self.in_doubt) < IN_DOUBT_MAX:
+            self.in_doubt.setdefault(event.event_id, time.monotonic())
+        self._doubts += self._last_doubt is None or self._last_doubt[1] is not failure
+        self._last_doubt = event, failure
+        if self._doubts >= DOUBTS and not self.outage:
+            _log.warning("database does not confirm commits", unconfirmed=self._doubts, paused=True)
+            self._begin_outage()
+
+    def stored(self, event_ids: Iterable[str]) -> None:
+        """Record that events were stored.
+
+        Only this makes the waits between probes short again. Otherwise, a database that passes the probe but fails
+        every event would cost many events an attempt.
+        """
+        self._idle, self._probes, self._doubts = False, 0, 0
+        self.settled(event_ids)
+
+    def settled(self, event_ids: Iterable[str]) -> None:
+        """Record that the outcome of these events is known."""
+        for event_id in event_ids if self.in_doubt else ():
+            self.in_doubt.pop(event_id, None)
+
+    async def watch(self, probe: Probing, consumer: Pausable) -> Never:
+        """Pause the consumer in each outage, until the probe passes. Runs for ever. Safe to cancel."""
+        while True:
+            await self._until_outage(probe)
+            consumer.pause()
+            while True:
+                await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
+                self._probes += 1
+                if await probe.passes(None if self._last_doubt is None else self._last_doubt[0], self._probes):
+                    break
+            self._doubts = 0
+            self._outage.clear()
+            consumer.resume()
+            _log.info("database available again", probes=self._probes)
+
+    def _begin_outage(self) -> None:
+        self.outages += 1
+        self._outage.set()
+
+    async def _until_outage(self, probe: Probing) -> None:
+        """Without events, nothing but a ping would notice an outage before the next event loses an attempt."""
+        while not self.outage:
+            self._idle = True
+            try:
+                async with asyncio.timeout(IDLE_S):
+                    await self._outage.wait()
+            except TimeoutError:
+                try:
+                    if self._idle:
+                        await probe.ping()
+                except NotCommitted as error:
+                    self.failed(error)
+
+
+def probe_delay(probes: int, *, jitter: float) -> float:
+    """Return the seconds until the next probe: between half and all of a maximum that doubles from 2 to 30."""
+    return min(LONGEST_PROBE_S, FIRST_PROBE_S * 2.0 ** min(probes, 16)) * (0.5 + jitter / 2)

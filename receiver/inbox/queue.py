@@ -1,0 +1,344 @@
+"""The queue in front of the store. It forms the groups that share a transaction, and it alone repeats transactions.
+
+1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
+2. The events of one task are stored one after the other, in the order in which they arrived.
+3. Events that were tried before use at most half of the transactions, so that new ones never wait for them.
+4. When a call of the handler is stuck, the events behind it may be stuck on the same lock. So each gets a short try.
+5. After a deadlock, there is one transaction at a time for a while.
+
+`decision.py` says what follows each try.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final, Self
+
+from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
+from orbit.mysql.group_commit import GroupLimits, GroupTally
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import log_each
+from receiver.inbox.calls import Calls, Pace
+from receiver.inbox.decision import (
+    LARGEST_GROUP,
+    Acknowledge,
+    Conditions,
+    Pause,
+    QueueTimeout,
+    Release,
+    Result,
+    RetryState,
+    TryAgain,
+    decide,
+)
+from receiver.inbox.health import Health
+from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, facts_of
+from receiver.inbox.store import CALL_S
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Sequence
+
+    from orbit.protocol.events.event import Event
+    from receiver.inbox.store import Store, Verdict
+
+LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
+SERIAL_S: Final = 5.0
+
+FinalDecision = Acknowledge | Release | Pause
+FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
+
+
+@dataclass(slots=True, eq=False)
+class _Caller:
+    decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
+    """It never holds more than the caller's own entries."""
+    gone: bool = False
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Entry(RetryState):
+    """An event in the queue. `position` is for the caller, to find what belongs to it."""
+
+    event: Event
+    position: int = 0
+    tried_before: bool = False
+    running: bool = False
+    not_before: float = 0.0
+    start_by: float = 0.0
+    caller: _Caller = field(init=False)
+
+    @property
+    def unconfirmed(self) -> bool:
+        """Whether it may be committed although there is no decision yet."""
+        return self.running or self.in_doubt
+
+    def wait(self, now: float, delay_s: float = 0.0) -> None:
+        """Begin to wait, but only for so long that a whole transaction still fits into the lease."""
+        left_s = self.deadline - now - delay_s
+        self.not_before = now + delay_s
+        self.start_by = self.not_before + max(left_s - CALL_S - 1, left_s / 10)
+
+
+class InboxQueue:
+    """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
+
+    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` is asked
+    for events that were tried before, because only those can have been discarded by a person.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        transactions: int = 1,
+        *,
+        budget_s: float = CALL_S,
+        draining: asyncio.Event | None = None,
+        find_discarded: FindDiscarded | None = None,
+    ) -> None:
+        self.health = Health()
+        self.tally = GroupTally()
+        self._store = store
+        self._transactions = transactions
+        self._budget_s = budget_s
+        self._draining = draining or asyncio.Event()
+        self._find_discarded = find_discarded
+        # By `tried_before`, so that failing events do not shrink the groups of new ones.
+        self._pace = {False: Pace(), True: Pace()}
+        self._waiting: deque[Entry] = deque()
+        self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._serial_until = 0.0
+        self._closed = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Cancel the running transactions. Nobody waits for them, and their events come again."""
+        self._closed = True
+        for task in self._running:
+            task.cancel()
+        if self._running:
+            await asyncio.wait(self._running)
+
+    async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
+        """Add events, and yield each final decision with its entries, without waiting for the others.
+
+        Use it with `aclosing`. Safe to cancel: a transaction that has begun goes on; see `Entry.unconfirmed`.
+        """
+        if self._closed:
+            raise RuntimeError("the queue is closed")
+        caller, left, now = _Caller(), len(entries), lease_clock.now()
+        for entry in entries:
+            entry.caller = caller
+            entry.wait(now)
+        self._waiting.extend(entries)
+        asyncio.get_running_loop().call_soon(self._start)
+        try:
+            while left:
+                decision, decided = await caller.decided.get()
+                left -= len(decided)
+                yield decision, decided
+        finally:
+            caller.gone = True
+
+    async def apply(self, event: Event, *, deadline: float) -> Applied:
+        """Store one event that has no lease to release. `deadline` is a time of the lease clock.
+
+        Raises EventRefused and Undecided. Safe to cancel; see `unconfirmed_behind`.
+        """
+        entry = Entry(event=event, deadline=deadline)
+        try:
+            async with aclosing(self.put([entry])) as decisions:
+                decision, _ = await anext(decisions)
+        except asyncio.CancelledError as cancelled:
+            raise cancelled from CommitUnconfirmed(None, 0) if entry.unconfirmed else None
+        if isinstance(decision, Acknowledge):
+            return decision.applied
+        if isinstance(decision.error, CommitUnconfirmed | NotCommitted):
+            raise Undecided(decision.outcome, decision.error)
+        raise decision.error
+
+    def _start(self, *, overdue: bool = False) -> None:
+        """Begin transactions while there is room. A small group waits for a running one, unless it is `overdue`."""
+        loop, now = asyncio.get_running_loop(), lease_clock.now()
+        most = 0 if self._closed else 1 if now < self._serial_until else self._transactions
+        while self._waiting and len(self._running) < most and (overdue or not self._running or self._enough()):
+            if not (group := self._next_group(now)):
+                break
+            deadline = loop.time() + min(self._budget_s, min(one.deadline for one in group) - now)
+            calls = self._calls(group, deadline)
+            task = loop.create_task(self._try(group, deadline, calls), name="receiver-store")
+            task.add_done_callback(partial(self._ended, calls))
+            self._running[task] = group
+            self.tally.count(len(group))
+        if self._waiting and self._timer is None:
+            self._timer = loop.call_later(LIMITS.patience_s, self._tick)
+
+    def _tick(self) -> None:
+        self._timer = None
+        self._end_waits()
+        self._start(overdue=True)
+
+    def _enough(self) -> bool:
+        if len(self._waiting) >= min(self._largest_group(self._waiting[0]), LIMITS.enough):
+            return True
+        return 2 * sum(len(one.event.text) for one in self._waiting) >= LIMITS.enough_bytes
+
+    def _largest_group(self, entry: Entry) -> int:
+        if self._store.on_result is None:
+            return entry.largest_group
+        return min(entry.largest_group, self._pace[entry.tried_before].group_size)
+
+    def _next_group(self, now: float) -> list[Entry]:
+        """Take the oldest entry that can begin, and the next ones that can go with it."""
+        running = self._running.values()
+        taken = {name for group in running for one in group for name in (one.event.task_id, one.event.event_id)}
+        retries_full = sum(group[0].tried_before for group in running) >= max(1, self._transactions // 2)
+        group: list[Entry] = []
+        passed: list[Entry] = []
+        most, size = LARGEST_GROUP, 0
+        while self._waiting and len(group) < most:
+            one = self._waiting.popleft()
+            if one.caller.gone:
+                continue
+            names = one.event.task_id, one.event.event_id
+            belongs = one.tried_before == group[0].tried_before if group else not (one.tried_before and retries_full)
+            if belongs and one.not_before <= now and taken.isdisjoint(names):
+                size += 2 * len(one.event.text.encode())  # the view has the result again
+                if group and (size > LIMITS.size_bytes or len(group) >= one.largest_group):
+                    passed.append(one)
+                    break
+                most = min(most, one.largest_group if group else self._largest_group(one))
+                one.running = True
+                group.append(one)
+            else:
+                passed.append(one)
+            taken.update(names)  # also if it was passed over, so that later events of its task stay behind it
+        self._waiting.extendleft(reversed(passed))
+        return group
+
+    def _calls(self, group: list[Entry], deadline: float) -> Calls | None:
+        if self._store.on_result is None:
+            return None
+        short_s = self._pace[False].short_try_s if all(one.short_try for one in group) else math.inf
+        return Calls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
+
+    async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:
+        events = [one.event for one in group]
+        discarded: set[str] = set()
+        if group[0].tried_before and self._find_discarded is not None:
+            discarded = await self._find_discarded([one.event_id for one in events])
+        wanted = [one for one in events if one.event_id not in discarded]
+        verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
+        return [Discarded() if one.event_id in discarded else next(verdicts) for one in events]
+
+    def _ended(self, calls: Calls | None, task: asyncio.Task[list[Verdict]]) -> None:
+        group = self._running.pop(task)
+        error: Exception | None = None
+        for one in group:
+            one.running = False
+        try:
+            results = [Result(verdict) for verdict in task.result()]
+        except asyncio.CancelledError as cancelled:
+            error = unconfirmed_behind(cancelled) or NotCommitted(None, Kind.RETRY, Stage.OPENING, "it was cancelled")
+        except Exception as failure:  # noqa: BLE001 - it belongs to the callers
+            error = failure
+        if calls is not None:
+            self._pace[group[0].tried_before].learn(calls, error)
+        if error is None:
+            self._decide(group, results)
+        else:
+            self._failed(group, calls, error)
+        # After the callers have had their turn, so that their next events can join the next group.
+        asyncio.get_running_loop().call_soon(self._start)
+
+    def _failed(self, group: list[Entry], calls: Calls | None, error: Exception) -> None:
+        if isinstance(error, CommitUnconfirmed):
+            facts = {"errno": error.errno, "connection_id": error.connection_id}
+            rows = [{"event_id": one.event.event_id, "task_id": one.event.task_id, **facts} for one in group]
+            log_each(__name__, "warning", "commit unconfirmed", rows)
+        elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
+            self._serial_until = lease_clock.now() + SERIAL_S
+        current, followed = None if calls is None else calls.current, {one.event.task_id for one in self._waiting}
+        if calls is not None and calls.stuck(error):
+            for one in self._waiting:
+                one.short_try = True
+        results = [
+            Result(error, len(group), None if current is None else one.event is current, one.event.task_id in followed)
+            for one in group
+        ]
+        self._decide(group, results)
+        self._end_waits()  # if an outage has begun, no other event is tried
+
+    def _end_waits(self) -> None:
+        """Decide about the entries that cannot wait any longer."""
+        conditions = self._conditions()
+        late = {one for one in self._waiting if conditions.now > one.start_by or conditions.rule_out(one)}
+        if late:
+            ended = [one for one in self._waiting if one in late]
+            self._waiting = deque(one for one in self._waiting if one not in late)
+            timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
+            self._decide(ended, [Result(timeout)] * len(ended))
+
+    def _conditions(self) -> Conditions:
+        jitter = random.random()  # noqa: S311 - spreads retries, guards nothing
+        return Conditions(lease_clock.now(), self._closed or self._draining.is_set(), self.health.outage, jitter)
+
+    def _decide(self, entries: list[Entry], results: list[Result]) -> None:
+        """Decide about each entry. Put it back to the front of the queue, or hand the decision to its caller."""
+        conditions = self._conditions()
+        again: list[Entry] = []
+        final: dict[tuple[_Caller, FinalDecision], list[Entry]] = {}
+        for entry, result in zip(entries, results, strict=True):
+            failure = None if isinstance(result.verdict, Applied) else self._note(entry, result)
+            decision = decide(entry, result, conditions)
+            if not isinstance(decision, TryAgain):
+                final.setdefault((entry.caller, decision), []).append(entry)
+                continue
+            entry.largest_group = decision.largest_group
+            if result.suspect:
+                entry.tried_before, entry.short_try = True, False
+            if failure is None:
+                self.tally.alone_after_group += decision.largest_group == 1
+            else:
+                entry.wait(conditions.now, decision.delay_s)
+                _log_retry(entry, failure, decision.delay_s)
+            again.append(entry)
+        # They are of different tasks, so their order is free. Those that run alone would split the others.
+        self._waiting.extendleft(sorted(again, key=lambda one: one.largest_group)[::-1])
+        for (caller, decision), decided in final.items():
+            if isinstance(decision, Pause):
+                self.health.failed(decision.error)
+            elif isinstance(decision, Acknowledge):
+                self.health.stored(one.event.event_id for one in decided)
+            caller.decided.put_nowait((decision, decided))
+
+    def _note(self, entry: Entry, result: Result) -> CommitUnconfirmed | NotCommitted | None:
+        """Count a failure of the database if it counts for this entry, and return it."""
+        failure = result.verdict
+        if isinstance(failure, EventRefused) and not result.shared:
+            self.health.settled([entry.event.event_id])
+        if result.shared or isinstance(failure, QueueTimeout):
+            return None
+        if not isinstance(failure, CommitUnconfirmed | NotCommitted):
+            return None
+        entry.note(failure)
+        if entry.in_doubt:
+            self.health.unconfirmed(entry.event, failure)
+        return failure
+
+
+def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s: float) -> None:
+    outcome = Outcome.UNCONFIRMED if entry.in_doubt else Outcome.UNAVAILABLE
+    row = {"event_id": entry.event.event_id, "outcome": str(outcome), "tries": entry.tries, **facts_of(failure)}
+    # A lost connection says nothing about the event. If the database is away, another line says so once.
+    level = "debug" if failure.kind is Kind.RECONNECT and not entry.in_doubt else "warning"
+    log_each(__name__, level, "trying event again", [row | {"delay_s": round(delay_s, 3)}])

@@ -1,0 +1,159 @@
+"""Tests whether the database can store and commit events: at the start, for `doctor`, and at the end of an outage."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DUPLICATE_KEY, CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
+from orbit.protocol.events.event import Event
+from orbit.protocol.json.values import new_id
+from orbit.runtime.logs import get_logger
+from receiver.inbox import statements as sql
+from receiver.inbox.outcome import EventRefused
+from receiver.inbox.record import record_of
+from receiver.inbox.store import CALL_S, Store
+from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.transaction import Transaction
+    from receiver.inbox.calls import OnResult
+
+PROOF_ROWS: Final = 8
+"""`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
+
+_REHEARSAL: Final = "rehearsal-"
+"""A prefix that no real id can have, because ids are hexadecimal digits."""
+
+_log: Final = get_logger(__name__)
+
+
+class _NoFreeRow(Exception):
+    """There is no row with which to prove a COMMIT."""
+
+
+class Probe:
+    """The tests for one consumer of one queue. It takes the arguments of a `Store`, and allows one call at a time."""
+
+    def __init__(self, lane: Lane, *, consumer_name: str, queue_id: str, on_result: OnResult | None = None) -> None:
+        self.lane = lane
+        self._store = Store(lane, consumer_name=consumer_name, queue_id=queue_id, on_result=on_result)
+        self._proving: dict[str, str] | None = None
+        """The row of a `prove_commit` that has not succeeded yet."""
+
+    def checks(self) -> Mapping[str, Callable[[], Awaitable[object]]]:
+        """Return everything that is checked in the database before the first delivery, in this order.
+
+        Each check raises DatabaseRefused, NotCommitted or CommitUnconfirmed.
+        """
+        return {
+            "server and tables": partial(check_at_start, self.lane),
+            "storing an event": self.rehearse,
+            "COMMIT": self.prove_commit,
+        }
+
+    async def ping(self) -> None:
+        """Raise NotCommitted if the inbox cannot be read. Safe to cancel."""
+        await self._store.recorded(())
+
+    async def passes(self, in_doubt: Event | None, probes: int) -> bool:
+        """Return whether an outage is over, and log why not. Safe to cancel."""
+        self.lane.admit_again()  # another database's dump may have been loaded meanwhile
+        try:
+            await check_again(self.lane)
+            await self.rehearse()
+            if not await self.prove_commit() and in_doubt is not None:
+                # The outage began with the first events, so there is no row for a test COMMIT. Commit one of them.
+                with suppress(EventRefused):
+                    await self._store.apply(in_doubt)
+        except (NotCommitted, CommitUnconfirmed) as error:
+            facts = {"errno": error.errno, "kind": str(error.kind), "reason": error.reason or None}
+            _log.warning("database still unavailable", **facts, probes=probes)
+        except DatabaseRefused as error:
+            _log.error("database refused", reason=str(error), probes=probes)
+        else:
+            return True
+        return False
+
+    async def rehearse(self, *, budget_s: float = CALL_S) -> None:
+        """Store made-up events as real ones are (new, stale, in a group), and roll back. No handler is called.
+
+        Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
+        Safe to cancel.
+        """
+        task_id = _made_up_id()
+        new, stale, *group = (
+            record_of(_made_up(self._store.scope["queue_id"], *task), **self._store.scope)
+            for task in ((task_id, 2), (task_id, 1), (_made_up_id(), 1), (_made_up_id(), 1))
+        )
+
+        async def work(transaction: Transaction) -> None:
+            await self._store.write([new], None, transaction, compare=False)
+            await self._store.write([stale], None, transaction, compare=True)
+            await self._store.write(group, None, transaction, compare=False)
+            await transaction.fetch_last(sql.SELECT_MANY, {**self._store.scope, "event_ids": [new.event_id]})
+
+        try:
+            await self.lane.read(work, budget_s=budget_s)
+        except (DuplicateKey, NotCommitted) as error:
+            if error.errno not in {DUPLICATE_KEY, sql.NOT_NEWER}:
+                raise
+            raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
+
+    async def prove_commit(self, *, budget_s: float = CALL_S) -> bool:
+        """Change a stored event and change it back, and commit this. Return false if no stored event is free.
+
+        A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even if no COMMIT
+        gets an answer. This one waits for both, as for an event, and leaves the tables as they were.
+
+        Raises NotCommitted, CommitUnconfirmed. Safe to cancel.
+        """
+
+        async def work(transaction: Transaction) -> None:
+            # After a failure, wait for the session that was left behind, instead of leaving one more.
+            self._proving = self._proving or await self._row_for_proof(transaction)
+            await transaction.execute(sql.MOVE_TIME, self._proving)
+            await transaction.execute(sql.MOVE_TIME_BACK, self._proving)
+
+        try:
+            await self.lane.run(work, budget_s=budget_s)
+        except _NoFreeRow:
+            return False
+        self._proving = None
+        return True
+
+    async def _row_for_proof(self, transaction: Transaction) -> dict[str, str]:
+        """Avoid the row of another receiver whose COMMIT hangs. If that happens to many, wait for one of them."""
+        rows = await transaction.fetch(sql.SELECT_ANY_RECORDED, {**self._store.scope, "most": PROOF_ROWS})
+        for number, (event_id,) in enumerate(rows, 1):
+            identity = {**self._store.scope, "event_id": event_id}
+            if number == PROOF_ROWS or await transaction.fetch(sql.LOCK_IF_FREE, identity):
+                return identity
+        raise _NoFreeRow
+
+    async def other_names(self, *, budget_s: float = CALL_S) -> list[str]:
+        """Return the names of other receivers of this queue, if no event is stored under this store's own name.
+
+        Raises NotCommitted. Safe to cancel.
+        """
+        rows = await self.lane.read(lambda tx: tx.fetch(sql.SELECT_SCOPES), budget_s=budget_s)
+        names = {name for name, queue_id in rows if queue_id == self._store.scope["queue_id"]}
+        return [] if self._store.scope["consumer_name"] in names else sorted(names)
+
+
+def _made_up_id() -> str:
+    return _REHEARSAL + new_id()[len(_REHEARSAL) :]
+
+
+def _made_up(queue_id: str, task_id: str, version: int) -> Event:
+    event_id = _made_up_id()
+    return Event(
+        event_id=event_id, event_type="task.cancelled", queue_id=queue_id, task_id=task_id, task_version=version,
+        state="", occurred_at=datetime.now(UTC), result=None, error_code=None, attempt_id=None, decision=None,
+        effect_uncertain=False, text="{}", sha256=event_id,
+    )  # fmt: skip
