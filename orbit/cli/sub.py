@@ -164,7 +164,10 @@ def set_window(subscription_id: str, size: int, *, as_json: bool) -> None:
 @after_option
 @json_option
 def deliveries(subscription_id: str, state: str | None, limit: int, after: str | None, *, as_json: bool) -> None:
-    """List a subscription's deliveries, oldest first."""
+    """List a subscription's deliveries, oldest first.
+
+    One that its consumer has released with a delay is LEASED until it is due. Its cause is the consumer's own text.
+    """
     only = None if state is None else DeliveryState(state.upper())
     print_list(
         Printer(as_json, _DELIVERY_FIRST),
@@ -194,10 +197,10 @@ def grant(delivery_id: str, *, attempts: int, key: str | None, as_json: bool) ->
 @click.argument("delivery_id", type=IdArgument())
 @json_option
 def discard(delivery_id: str, *, as_json: bool) -> None:
-    """Give up an EXPIRED delivery for good.
+    """Give up a failed delivery for good.
 
-    Do this if nobody needs its event. The delivery is then DISCARDED, and frees its place in the subscription's window.
-    Needs the permission events:manage.
+    Do this if nobody needs its event. The delivery must be EXPIRED, or wait for a retry. It is then DISCARDED, and has
+    no place in the subscription's window. Needs the permission events:manage.
     """
     print_answer(Printer(as_json, _DELIVERY_FIRST), lambda client: client.discard_delivery(delivery_id))
 
@@ -212,10 +215,16 @@ def grant_expired(subscription_id: str, attempts: int) -> None:
     """
 
     async def work(client: OrbitClient) -> None:
-        granted = 0
-        while expired := (await client.list_deliveries(subscription_id, state=DeliveryState.EXPIRED)).deliveries:
+        granted, after = 0, None
+        # Only one pass, because a delivery that still fails can expire again at once.
+        while True:
+            page = await client.list_deliveries(subscription_id, state=DeliveryState.EXPIRED, after=after)
+            expired = page.deliveries
             await asyncio.gather(*(client.grant(new_operation_key(), one.delivery_id, attempts) for one in expired))
             granted += len(expired)
+            if not isinstance(page.next, str):
+                break
+            after = page.next
         write_lines(f"granted={granted}")
 
     run(work)

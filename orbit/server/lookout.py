@@ -10,6 +10,7 @@ second.
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.server.records import news as sql
@@ -40,12 +41,14 @@ class News(NamedTuple):
     """What a query has found.
 
     `others` is true if other nodes are running, `due` if the sweeper has something to do, and `waiting` if a task or a
-    delivery waits for a session of this node.
+    delivery waits for a session of this node. `delivery_s` is the time until the next lease or delay of a delivery
+    ends, if that is soon.
     """
 
     others: bool = False
     due: bool = False
     waiting: bool = False
+    delivery_s: float = math.inf
 
 
 class _Told(NamedTuple):
@@ -99,7 +102,9 @@ class Lookout:
                 told = _Told(marks, now)
             self._told[key] = told
         self._others_for = OTHERS_LOOKS if sql.OTHERS in kinds else max(0, self._others_for - 1)
-        return News(others=self._others_for > 0, due=sql.DUE in kinds, waiting=bool(self._told))
+        delivery_s = next((int(mark) / 1e6 for kind, _, mark in rows if kind == sql.DELIVERY), math.inf)
+        due = sql.DUE in kinds or delivery_s <= 0
+        return News(others=self._others_for > 0, due=due, waiting=bool(self._told), delivery_s=delivery_s)
 
     async def close(self) -> None:
         """Close the connection. Safe to repeat and to cancel."""

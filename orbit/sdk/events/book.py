@@ -83,7 +83,10 @@ class Report(NamedTuple):
 
     @property
     def gives_back(self) -> bool:
-        """Whether the delivery loses no attempt, so that the platform may deliver it again at once."""
+        """Whether the delivery loses no attempt, so that the platform may deliver it again at once.
+
+        This also holds with a delay, because a node that knows no delays gets the release without it.
+        """
         return self.started is False
 
 

@@ -15,6 +15,9 @@ epoch still counts until somebody else gets the delivery: it can be acknowledged
 difference. So a repeated release gets the same answer, and returns the attempt only once. A delivery that was released
 as started has lost its attempt. If two releases contradict each other, the first one counts.
 
+A release with a delay leaves the delivery LEASED until it is due, although no consumer has it. So the sweeper of any
+node, also of one that knows no delays, makes it PENDING at the right time. `Spent` and `Phase` show the difference.
+
 When a consumer reconnects, it lists its deliveries. Other deliveries that the platform sent to it, and that it has not
 released, never arrived. They are given back too, so that a broken connection uses up no attempts.
 
@@ -29,13 +32,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from heapq import merge
 from itertools import accumulate, islice
 from types import MappingProxyType
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from orbit.protocol.errors import ApiError, ErrorCode
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.frames import Proof, Released
 from orbit.protocol.events.verdicts import Disposition, Verdict
 from orbit.protocol.http.tasks import DeliveryState
@@ -44,6 +48,29 @@ T = TypeVar("T")
 
 SHARED_ATTEMPTS: Final = 2
 """So many attempts can be lost together with other deliveries. Most consumers that disappear do so only once."""
+
+
+class Spent(IntEnum):
+    """How the consumer released the newest lease. Nodes that know no delays take everything but NO for STARTED."""
+
+    NO = 0
+    """It was not released, or given back without a delay."""
+    STARTED = 1
+    DELAYED = 2
+    DELAYED_UNSTARTED = 3
+
+
+class Phase(IntEnum):
+    """What an unfinished delivery waits for: the column `phase`. EXPIRED to TRIED take a place in the window."""
+
+    UNTRIED = 0
+    EXPIRED = 1
+    LEASED = 2
+    TRIED = 3
+    """Its lease has ended or was given back, and it has used an attempt."""
+    DELAYED = 4
+    DUE = 5
+    """Its delay is over. If it has a cause, it also returns here when a consumer gives it back."""
 
 
 class Step(StrEnum):
@@ -55,6 +82,9 @@ class Step(StrEnum):
     ACKNOWLEDGE = "ACKNOWLEDGE"
     GIVE_BACK = "GIVE_BACK"
     SPEND = "SPEND"
+    DELAY = "DELAY"
+    FAIL = "FAIL"
+    """A release with a delay that uses up the last attempt."""
     GRANT = "GRANT"
     DISCARD = "DISCARD"
 
@@ -65,16 +95,23 @@ TRANSITIONS: Final[Mapping[tuple[DeliveryState, Step], DeliveryState]] = Mapping
         (DeliveryState.PENDING, Step.ACKNOWLEDGE): DeliveryState.ACKED,
         (DeliveryState.PENDING, Step.GIVE_BACK): DeliveryState.PENDING,
         (DeliveryState.PENDING, Step.SPEND): DeliveryState.PENDING,
+        (DeliveryState.PENDING, Step.DELAY): DeliveryState.LEASED,
         (DeliveryState.PENDING, Step.GRANT): DeliveryState.PENDING,
+        (DeliveryState.PENDING, Step.DISCARD): DeliveryState.DISCARDED,
         (DeliveryState.LEASED, Step.LAPSE): DeliveryState.PENDING,
         (DeliveryState.LEASED, Step.EXPIRE): DeliveryState.EXPIRED,
         (DeliveryState.LEASED, Step.ACKNOWLEDGE): DeliveryState.ACKED,
         (DeliveryState.LEASED, Step.GIVE_BACK): DeliveryState.PENDING,
         (DeliveryState.LEASED, Step.SPEND): DeliveryState.LEASED,
+        (DeliveryState.LEASED, Step.DELAY): DeliveryState.LEASED,
+        (DeliveryState.LEASED, Step.FAIL): DeliveryState.EXPIRED,
         (DeliveryState.LEASED, Step.GRANT): DeliveryState.LEASED,
+        (DeliveryState.LEASED, Step.DISCARD): DeliveryState.DISCARDED,
         (DeliveryState.EXPIRED, Step.ACKNOWLEDGE): DeliveryState.ACKED,
         (DeliveryState.EXPIRED, Step.GIVE_BACK): DeliveryState.PENDING,
         (DeliveryState.EXPIRED, Step.SPEND): DeliveryState.EXPIRED,
+        (DeliveryState.EXPIRED, Step.DELAY): DeliveryState.LEASED,
+        (DeliveryState.EXPIRED, Step.FAIL): DeliveryState.EXPIRED,
         (DeliveryState.EXPIRED, Step.GRANT): DeliveryState.PENDING,
         (DeliveryState.EXPIRED, Step.DISCARD): DeliveryState.DISCARDED,
         # The consumer may have been slow, and have stored the event after all.
@@ -92,7 +129,7 @@ consumer has stored the event."""
 class Facts:
     """The facts about a delivery from its locked row, and the time of the database (`now`).
 
-    `consumer_id` is the consumer with the newest lease. `spent` is true if this consumer released it after starting it.
+    `consumer_id` is the consumer with the newest lease, and `spent` tells how this consumer released it.
     """
 
     now: datetime
@@ -103,17 +140,35 @@ class Facts:
     attempt_budget: int
     epoch: int
     consumer_id: str | None = None
-    spent: bool = False
+    spent: Spent = Spent.NO
     lease_secret_sha256: str | None = field(default=None, repr=False)
     lease_until: datetime | None = None
     acked_at: datetime | None = None
     updated_at: datetime | None = None
     """When the state changed. For a delivery that is leased, this is the beginning of the lease: renewals leave it."""
+    cause: str | None = None
 
     @property
     def given_back(self) -> bool:
-        """Whether the newest lease was released before it was started."""
+        """Whether the newest lease was released without a delay before it was started."""
         return self.state is DeliveryState.PENDING and self.epoch > 0 and self.lease_until is None
+
+    @property
+    def released_as_started(self) -> bool | None:
+        """What the consumer said in its release of the newest lease, or None if there was none."""
+        if self.given_back or self.spent == Spent.DELAYED_UNSTARTED:
+            return False
+        return True if self.spent else None
+
+
+class Delayed(NamedTuple):
+    """What a release with a delay writes. `returned` is the number of attempts that the delivery gets back."""
+
+    state: DeliveryState
+    spent: Spent
+    returned: int
+    until: datetime
+    cause: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +176,7 @@ class Ruling:
     """The result for a list of proofs: a verdict for each, in order, and the deliveries to change, in lock order."""
 
     verdicts: tuple[Verdict, ...]
-    changed: Mapping[Step, tuple[int, ...]]
+    changed: Mapping[Step | Delayed, tuple[int, ...]]
 
 
 def claimable(
@@ -161,14 +216,18 @@ def acknowledge(proofs: Iterable[Proof], deliveries: Mapping[str, Facts], *, sub
 
 
 def release(releases: Iterable[Released], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Ruling:
-    """Decide about a list of releases. A delivery that had started keeps its lease, and can still be acknowledged."""
+    """Decide about a list of releases. A delivery that had started or is delayed can still be acknowledged."""
 
-    def judge(released: Released, facts: Facts) -> tuple[Verdict, Step | None]:
-        said, unsaid = (facts.spent, facts.given_back) if released.started else (facts.given_back, facts.spent)
-        if facts.state in OVER or unsaid:
+    def judge(released: Released, facts: Facts) -> tuple[Verdict, Step | Delayed | None]:
+        said = facts.released_as_started
+        if facts.state in OVER or said not in {None, released.started}:
             return _refused(released.proof, ErrorCode.STATE_CONFLICT), None
-        step = Step.SPEND if released.started else Step.GIVE_BACK
-        return _verdict(released.proof, Disposition.RELEASED), None if said else step
+        verdict = _verdict(released.proof, Disposition.RELEASED)
+        if said is not None:
+            return verdict, None
+        if released.delay is not None:
+            return verdict, _delayed(facts, released.delay, started=released.started)
+        return verdict, Step.SPEND if released.started else Step.GIVE_BACK
 
     return _rule(((one.proof, one) for one in releases), deliveries, subscription_id, judge)
 
@@ -219,23 +278,42 @@ def grant(facts: Facts, attempts: int) -> Facts:
 def discard(facts: Facts) -> bool:
     """Return whether a person's decision that nobody needs this delivery changes it. It can be made again.
 
-    Raises ApiError if a consumer can still get it.
+    Raises ApiError unless it is expired, or has failed and waits for a retry.
     """
     if facts.state in OVER:
         return False
-    if (facts.state, Step.DISCARD) not in TRANSITIONS:
+    if facts.state is DeliveryState.EXPIRED or facts.spent >= Spent.DELAYED:
+        return True
+    if facts.cause is None:
         raise ApiError(
-            ErrorCode.STATE_CONFLICT, "only an EXPIRED delivery can be discarded; this one has attempts left"
+            ErrorCode.STATE_CONFLICT,
+            "only an EXPIRED delivery can be discarded, or one that waits for a retry; this one has attempts left",
         )
+    if facts.state is DeliveryState.LEASED:
+        raise ApiError(ErrorCode.STATE_CONFLICT, "a consumer is trying this delivery again; repeat this in a moment")
     return True
+
+
+def _delayed(facts: Facts, delay: Delay, *, started: bool) -> Delayed:
+    last = started and facts.attempts >= facts.attempt_budget
+    return Delayed(
+        state=TRANSITIONS[facts.state, Step.FAIL if last else Step.DELAY],
+        spent=Spent.DELAYED if started else Spent.DELAYED_UNSTARTED,
+        returned=0 if started else 1,
+        until=facts.now + timedelta(milliseconds=0 if last else delay.ms),
+        cause=delay.cause or facts.cause,
+    )
 
 
 def _step(facts: Facts, step: Step) -> Facts:
     return replace(facts, state=TRANSITIONS[facts.state, step])
 
 
-def _after(facts: Facts, step: Step) -> Facts:
+def _after(facts: Facts, step: Step | Delayed) -> Facts:
     """Return the facts after a report of the consumer."""
+    if isinstance(step, Delayed):
+        after = replace(facts, state=step.state, spent=step.spent, lease_until=step.until, cause=step.cause)
+        return replace(after, attempts=facts.attempts - step.returned)
     after = _step(facts, step)
     match step:
         case Step.ACKNOWLEDGE:
@@ -243,19 +321,19 @@ def _after(facts: Facts, step: Step) -> Facts:
         case Step.GIVE_BACK:
             return replace(after, attempts=facts.attempts - 1, lease_until=None)
         case _:
-            return replace(after, spent=True)
+            return replace(after, spent=Spent.STARTED)
 
 
 def _rule(
     items: Iterable[tuple[Proof, T]],
     deliveries: Mapping[str, Facts],
     subscription_id: str,
-    judge: Callable[[T, Facts], tuple[Verdict, Step | None]],
+    judge: Callable[[T, Facts], tuple[Verdict, Step | Delayed | None]],
 ) -> Ruling:
     """Decide about the items in order. Each decision includes the effects of earlier items in the list."""
     known = dict(deliveries)
     verdicts: list[Verdict] = []
-    changed: dict[Step, list[int]] = {}
+    changed: dict[Step | Delayed, list[int]] = {}
     for proof, item in items:
         facts = known.get(proof.delivery_id)
         code = _flaw(proof, facts, subscription_id)

@@ -10,12 +10,15 @@ from typing import Final
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import TaskState
+from orbit.server.decide.delivery import Phase
 
 ATTEMPTS_MOST: Final = 50
 DELIVERIES_MOST: Final = 50
 
 _LIMITED: Final = "/*+ MAX_EXECUTION_TIME(2000) */"
 _QUEUE: Final = "CONCAT(n.name, '/', q.environment, '/', q.name)"
+_STATE: Final = f"CASE d.phase WHEN {Phase.DELAYED} THEN 'DELAYED' WHEN {Phase.DUE} THEN 'DUE' ELSE d.state END"
+"""A delayed delivery is LEASED in its row, but a reader would conclude from this word that a consumer has it."""
 
 FIND: Final = Statement(
     """
@@ -114,7 +117,8 @@ CHANGES: Final = Statement(
 
 DELIVERIES_OF_TASK: Final = Statement(
     f"""
-    SELECT d.subscription_id, a.name, e.event_type, d.state, d.attempts, d.attempt_budget, d.updated_at
+    SELECT d.subscription_id, a.name, e.event_type, {_STATE}, d.attempts, d.attempt_budget, d.updated_at,
+        IF(d.phase IS NULL, NULL, d.cause)
     FROM events AS e JOIN subscriptions AS s ON s.queue_id = e.queue_id
         JOIN deliveries AS d ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id
         JOIN applications AS a ON a.application_id = s.application_id
@@ -134,16 +138,25 @@ SUBSCRIPTION: Final = Statement(
     ("id",),
 )
 
-STUCK: Final = Statement(
-    f"""
-    SELECT d.state, e.task_id, e.event_type, d.attempts, d.attempt_budget, d.created_at, d.updated_at
-    FROM (
-        SELECT delivery_no FROM deliveries FORCE INDEX (ix_deliveries_claim)
-        WHERE subscription_id = %s AND in_window = 1 ORDER BY state, delivery_no LIMIT {DELIVERIES_MOST}
-    ) AS found JOIN deliveries AS d USING (delivery_no) JOIN events AS e USING (event_id)
-    ORDER BY d.state, d.delivery_no
-    """,  # noqa: S608 - made of constants
-    ("id",),
-)
+
+def _deliveries(first: Phase, last: Phase) -> Statement:
+    return Statement(
+        f"""
+        SELECT {_STATE}, e.task_id, e.event_type, d.attempts, d.attempt_budget, d.lease_until, d.updated_at, d.cause
+        FROM (
+            SELECT delivery_no FROM deliveries FORCE INDEX (ix_deliveries_phase)
+            WHERE subscription_id = %s AND phase BETWEEN {first} AND {last}
+            ORDER BY phase, delivery_no LIMIT {DELIVERIES_MOST}
+        ) AS found JOIN deliveries AS d USING (delivery_no) JOIN events AS e USING (event_id)
+        ORDER BY d.phase, d.delivery_no
+        """,  # noqa: S608 - made of constants
+        ("id",),
+    )
+
+
+STUCK: Final = _deliveries(Phase.EXPIRED, Phase.TRIED)
 """The deliveries in a subscription's window: those without attempts left first, then those that consumers have, then
 those that were sent before and wait for the next time."""
+
+RETRIES: Final = _deliveries(Phase.DELAYED, Phase.DUE)
+"""The deliveries that were released with a delay: those that are not due yet, then the others."""

@@ -30,7 +30,7 @@ from sqlalchemy import (
 
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.tasks import DeliveryState
-from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Step
+from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Phase, Spent, Step
 from orbit.server.records.tables import deliveries, events, subscriptions
 
 _D: Final = deliveries.c
@@ -49,6 +49,22 @@ def _state(state: DeliveryState) -> Any:
 # These queries read a few rows in the order of an index. If most rows belong to one subscription, MySQL would otherwise
 # use the primary key, and read many rows of other subscriptions.
 _BY_CLAIM: Final = "FORCE INDEX (ix_deliveries_claim)"
+_BY_PHASE: Final = "FORCE INDEX (ix_deliveries_phase)"
+_IN_WINDOW: Final = _D.phase.between(literal_column(str(Phase.EXPIRED)), literal_column(str(Phase.TRIED)))
+
+
+def _phase(phase: Phase) -> Any:
+    return _D.phase == literal_column(str(phase))
+
+
+def _of_subscription(phases: Any, *columns: Any) -> Select[Any]:
+    return (
+        select(*columns)
+        .select_from(deliveries)
+        .with_hint(deliveries, _BY_PHASE, "mysql")
+        .where(_D.subscription_id == bindparam("subscription_id"), phases)
+    )
+
 
 # Claiming.
 LOCK_SUBSCRIPTION: Final = compile_statement(
@@ -66,18 +82,13 @@ LOCK_FREE_SUBSCRIPTION: Final = compile_statement(
 )
 """The same, but without waiting. It finds nothing if another transaction has the lock."""
 
-COUNT_WINDOW: Final = compile_statement(
-    select(func.count())
-    .select_from(deliveries)
-    .with_hint(deliveries, _BY_CLAIM, "mysql")
-    .where(_D.subscription_id == bindparam("subscription_id"), _D.in_window == literal_column("1"))
-)
+COUNT_WINDOW: Final = compile_statement(_of_subscription(_IN_WINDOW, func.count()))
 
 TRIED: Final = "tried"
 LOST: Final = "lost"
 UNTRIED: Final = "untried"
-IN_WINDOW: Final = "in_window"
-KINDS: Final = (TRIED, LOST, UNTRIED, IN_WINDOW)
+DUE: Final = "due"
+KINDS: Final = (TRIED, LOST, UNTRIED, DUE)
 
 # See decide.delivery about lost deliveries. The last attempt of a small budget is not shared either.
 _SHARED: Final = func.least(literal_column(str(SHARED_ATTEMPTS)), _D.attempt_budget - literal_column("1"))
@@ -86,16 +97,10 @@ _UNREPORTED: Final = _D.spent == literal_column("0")
 _LOST: Final = and_(_D.lease_until.is_not(null()), _UNREPORTED, _D.attempts >= _SHARED)
 
 
-def _candidates(kind: str, in_window: int, *conditions: Any) -> Select[Any]:
+def _candidates(kind: str, phase: Phase, *conditions: Any) -> Select[Any]:
     return (
-        select(literal_column(f"'{kind}'").label("kind"), _D.delivery_no)
-        .where(
-            _D.subscription_id == bindparam("subscription_id"),
-            _D.in_window == literal_column(str(in_window)),
-            _D.state == _state(DeliveryState.PENDING),
-            *conditions,
-        )
-        .with_hint(deliveries, _BY_CLAIM, "mysql")
+        _of_subscription(_phase(phase), literal_column(f"'{kind}'").label("kind"), _D.delivery_no)
+        .where(*conditions)
         .order_by(_D.delivery_no)
         .limit(bindparam("room"))
         .with_for_update(skip_locked=True)
@@ -104,33 +109,30 @@ def _candidates(kind: str, in_window: int, *conditions: Any) -> Select[Any]:
 
 CLAIMABLE: Final = compile_statement(
     union_all(
-        _candidates(TRIED, 1, not_(_LOST)),
+        _candidates(TRIED, Phase.TRIED, not_(_LOST)),
         # The one with the fewest attempts, so that a receiver that is killed again and again spends all budgets evenly.
-        _candidates(LOST, 1, _LOST).order_by(None).order_by(_D.attempts, _D.delivery_no).limit(literal_column("1")),
-        _candidates(UNTRIED, 0),
-        select(literal_column(f"'{IN_WINDOW}'"), func.count())
-        .with_hint(deliveries, _BY_CLAIM, "mysql")
-        .where(_D.subscription_id == bindparam("subscription_id"), _D.in_window == literal_column("1")),
+        _candidates(LOST, Phase.TRIED, _LOST)
+        .order_by(None)
+        .order_by(_D.attempts, _D.delivery_no)
+        .limit(literal_column("1")),
+        _candidates(UNTRIED, Phase.UNTRIED),
+        _of_subscription(_phase(Phase.DUE), literal_column(f"'{DUE}'"), _D.delivery_no).limit(literal_column("1")),
+        _of_subscription(_IN_WINDOW, _D.phase, func.count()).group_by(_D.phase),
     )
 )
-"""Rows (kind, number): the oldest pending deliveries of each kind, locked, and one row with the count of the window.
-All parts read `ix_deliveries_claim`, and the first two also the rows, of which there are at most as many as places in
-the window. The count includes locked rows. Only claims can increase it."""
+"""Rows (kind, number): the oldest pending deliveries of each kind, locked; one due retry, not locked, if there is any;
+and (phase, count) for the occupied places of the window. The first two parts read at most as many rows as the window
+has places. The counts include locked rows. Only claims can increase their sum."""
+
+RETRIES: Final = compile_statement(_candidates(DUE, Phase.DUE))
+"""Lock the oldest due retries. It is a statement of its own, because most claims find none or have no room for them."""
 
 HOLDS_LOST: Final = compile_statement(
-    select(_D.delivery_no)
-    .where(
-        _D.subscription_id == bindparam("subscription_id"),
-        _D.in_window == literal_column("1"),
-        _D.state == _state(DeliveryState.LEASED),
-        _D.consumer_id == bindparam("consumer_id"),
-        _UNREPORTED,
-        _D.attempts > _SHARED,
-    )
-    .with_hint(deliveries, _BY_CLAIM, "mysql")
+    _of_subscription(_phase(Phase.LEASED), _D.delivery_no)
+    .where(_D.consumer_id == bindparam("consumer_id"), _UNREPORTED, _D.attempts > _SHARED)
     .limit(literal_column("1"))
 )
-"""Whether a consumer has a delivery that had been lost before. It reads at most the leased part of the window."""
+"""Whether a consumer has a delivery that may have been lost before. It reads at most the leased part of the window."""
 
 LEASE: Final = compile_statement(
     update(deliveries)
@@ -195,6 +197,7 @@ _FACTS: Final = (
     _D.lease_until,
     _D.acked_at,
     _D.updated_at,
+    _D.cause,
 )
 LOCK: Final = compile_statement(select(*_FACTS).where(_chosen()).order_by(_D.delivery_no).with_for_update())
 """Lock rows by number, for `facts_of`."""
@@ -247,20 +250,22 @@ CHANGES: Final[Mapping[Step, Statement]] = MappingProxyType(
 )
 """The UPDATE for each step that a consumer's report causes."""
 
+DELAY: Final = Statement(
+    "UPDATE deliveries SET state = %s, spent = %s, attempts = attempts - %s, lease_until = %s, cause = %s,"
+    " updated_at = %s WHERE delivery_no IN (%s)",
+    ("state", "spent", "returned", "until", "cause", "now", "delivery_nos"),
+)
+"""Write a `Delayed`."""
+
 RENEW: Final = compile_statement(update(deliveries).where(_chosen()).values({_D.lease_until: bindparam("end")}))
 """Without `updated_at`, which must stay the beginning of the lease."""
 
 GIVEN: Final = compile_statement(
-    select(_D.delivery_no, _D.delivery_id, _D.epoch)
-    .where(
-        _D.subscription_id == bindparam("subscription_id"),
-        _D.in_window == literal_column("1"),
-        _D.consumer_id == bindparam("consumer_id"),
+    _of_subscription(_IN_WINDOW, _D.delivery_no, _D.delivery_id, _D.epoch).where(
+        _D.consumer_id == bindparam("consumer_id")
     )
-    .with_hint(deliveries, _BY_CLAIM, "mysql")
-    .order_by(_D.delivery_no)
 )
-"""Read the unacknowledged deliveries whose newest lease belongs to a consumer, without locks."""
+"""Read the deliveries in the window whose newest lease belongs to a consumer, without locks."""
 
 LEASE_OVER: Final = compile_statement(
     select(_D.delivery_no, _D.subscription_id, _D.attempts, _D.attempt_budget)
@@ -303,6 +308,7 @@ _SHOWN: Final = (
     _D.acked_at,
     _D.created_at,
     _D.updated_at,
+    _D.cause,
 )
 SHOW: Final = compile_statement(
     select(subscriptions.c.namespace_id, subscriptions.c.application_id, subscriptions.c.queue_id, *_SHOWN)
@@ -361,7 +367,7 @@ def _aware(moment: datetime | None) -> datetime | None:
 def facts_of(row: tuple[Any, ...]) -> tuple[str, Facts]:
     """Return the public id and the facts of a delivery from a row of `LOCK`."""
     now, delivery_id, number, subscription_id, state, attempts, budget, *lease = row
-    epoch, consumer_id, spent, digest, lease_until, acked_at, updated_at = lease
+    epoch, consumer_id, spent, digest, lease_until, acked_at, updated_at, cause = lease
     return delivery_id, Facts(
         now=now.replace(tzinfo=UTC),
         delivery_no=number,
@@ -371,9 +377,10 @@ def facts_of(row: tuple[Any, ...]) -> tuple[str, Facts]:
         attempt_budget=budget,
         epoch=epoch,
         consumer_id=consumer_id,
-        spent=bool(spent),
+        spent=Spent(spent),
         lease_secret_sha256=digest,
         lease_until=_aware(lease_until),
         acked_at=_aware(acked_at),
         updated_at=_aware(updated_at),
+        cause=cause,
     )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
+from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 
 if TYPE_CHECKING:
@@ -45,15 +46,14 @@ def _tasks(name: str, state: TaskState) -> str:
     """  # noqa: S608 - made of constants
 
 
-def _deliveries(name: str, state: DeliveryState, in_window: int) -> str:
-    """Count the deliveries of a subscription in one group of the index, and find the first of them."""
+def _deliveries(name: str, phase: Phase) -> str:
+    """Count the deliveries of a subscription in one phase, and find the first of them."""
     return f"""
         JOIN LATERAL (
             SELECT COUNT(*) AS number, MIN(delivery_no) AS oldest
             FROM (
-                SELECT delivery_no FROM deliveries FORCE INDEX (ix_deliveries_claim)
-                WHERE subscription_id = s.subscription_id AND in_window = {in_window} AND state = '{state.value}'
-                LIMIT {MOST}
+                SELECT delivery_no FROM deliveries FORCE INDEX (ix_deliveries_phase)
+                WHERE subscription_id = s.subscription_id AND phase = {phase} LIMIT {MOST}
             ) AS found
         ) AS {name}
     """  # noqa: S608 - made of constants
@@ -102,21 +102,26 @@ others. It is exact unless a capability has more than KEYED tasks with a key tha
 
 DELIVERIES: Final = Statement(
     f"""
-    SELECT {_LIMITED} s.subscription_id, s.queue_id, {_QUEUE}, a.name, s.enabled, {_age("first.created_at")},
-        tried.number + untried.number, leased.number, expired.number
+    SELECT {_LIMITED} s.subscription_id, s.queue_id, {_QUEUE}, a.name, s.enabled,
+        {_age("first.created_at")}, {_age("first_due.updated_at")}, delayed_.number,
+        tried.number + untried.number + due.number, leased.number, expired.number
     FROM subscriptions AS s JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
         JOIN applications AS a ON a.application_id = s.application_id
-        {_deliveries("tried", DeliveryState.PENDING, 1)}
-        {_deliveries("untried", DeliveryState.PENDING, 0)}
-        {_deliveries("leased", DeliveryState.LEASED, 1)}
-        {_deliveries("expired", DeliveryState.EXPIRED, 1)}
+        {_deliveries("tried", Phase.TRIED)}
+        {_deliveries("untried", Phase.UNTRIED)}
+        {_deliveries("leased", Phase.LEASED)}
+        {_deliveries("expired", Phase.EXPIRED)}
+        {_deliveries("delayed_", Phase.DELAYED)}
+        {_deliveries("due", Phase.DUE)}
+        LEFT JOIN deliveries AS first_due ON first_due.delivery_no = due.oldest
         LEFT JOIN deliveries AS first ON first.delivery_no
             = LEAST(COALESCE(tried.oldest, untried.oldest), COALESCE(untried.oldest, tried.oldest))
     LIMIT {QUEUES}
     """  # noqa: S608 - made of constants
 )
 """For each subscription: its id, the id and name of its queue, its application, whether it is enabled, the age of its
-oldest pending delivery in seconds or NULL, and the number of its deliveries in each of DELIVERY_STATES."""
+oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the number of its delayed
+deliveries, and that of the others in each of DELIVERY_STATES."""
 
 OVERDUE: Final = Statement(
     f"""
@@ -151,7 +156,11 @@ class QueueDepth(NamedTuple):
 
 
 class SubscriptionDepth(NamedTuple):
-    """What waits for a subscription. `pending_s` is the age of its oldest delivery that no consumer has."""
+    """What waits for a subscription. `pending_s` is the age of its oldest delivery that no consumer has.
+
+    A retry only counts from when it is due, because it was meant to wait until then. Before that, it is in `delayed`
+    and not in `deliveries`.
+    """
 
     subscription_id: str
     queue_id: str
@@ -160,6 +169,7 @@ class SubscriptionDepth(NamedTuple):
     enabled: bool
     pending_s: float
     deliveries: dict[DeliveryState, int]
+    delayed: int = 0
 
 
 class Depths(NamedTuple):
@@ -188,10 +198,11 @@ async def read_depths(tx: Transaction) -> Depths:
             queue,
             application,
             bool(on),
-            float(age or 0),
+            float(max(age or 0, due_s or 0)),
             dict(zip(DELIVERY_STATES, numbers, strict=True)),
+            delayed,
         )
-        for one, queue_id, queue, application, on, age, *numbers in await tx.fetch(DELIVERIES)
+        for one, queue_id, queue, application, on, age, due_s, delayed, *numbers in await tx.fetch(DELIVERIES)
     ]
     ((overdue_s,),) = await tx.fetch(OVERDUE)
     ((failing, late_s),) = await tx.fetch(SCHEDULES)

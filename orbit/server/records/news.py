@@ -15,12 +15,14 @@ from sqlalchemy import Select, and_, bindparam, case, func, literal_column, sele
 from orbit.mysql.statement import compile_statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.worker.attempt import AttemptState
+from orbit.server.decide.delivery import Phase
 from orbit.server.records.attempts import NOW
 from orbit.server.records.schedules import SOON
 from orbit.server.records.tables import attempts, deliveries, queues, schedules, subscriptions, tasks, worker_instances
 
 OTHERS: Final = "others"
 DUE: Final = "due"
+DELIVERY: Final = "delivery"
 SUBSCRIPTION: Final = "subscription"
 QUEUE: Final = "queue"
 INSTANCE: Final = "instance"
@@ -67,17 +69,16 @@ def _over(table: Any, index: str, state: str, until: Any) -> Select[Any]:
     )
 
 
-def _pending(in_window: int) -> Select[Any]:
+def _pending(phase: Phase) -> Select[Any]:
     first = (
         select(deliveries.c.delivery_no)
-        .with_hint(deliveries, "FORCE INDEX (ix_deliveries_claim)", "mysql")
+        .with_hint(deliveries, "FORCE INDEX (ix_deliveries_phase)", "mysql")
         .where(
             deliveries.c.subscription_id == subscriptions.c.subscription_id,
-            deliveries.c.in_window == literal_column(str(in_window)),
-            deliveries.c.state == _word(DeliveryState.PENDING),
+            deliveries.c.phase == literal_column(str(phase)),
         )
         # All columns of the index, because MySQL does not know here that the others are constant. It would sort.
-        .order_by(deliveries.c.subscription_id, deliveries.c.in_window, deliveries.c.state, deliveries.c.delivery_no)
+        .order_by(deliveries.c.subscription_id, deliveries.c.phase, deliveries.c.delivery_no)
         .limit(literal_column("1"))
         .lateral("first")
     )
@@ -99,20 +100,29 @@ _WAITING: Final = (
 )
 _DUE_MARK: Final = func.bit_xor(case((_WAITING.c.available_at <= NOW, func.crc32(_WAITING.c.task_id)), else_=_NONE))
 # Further ahead than the pause of a node at rest, so that it already looks more often when the time comes.
-_NEARLY_DUE: Final = func.min(_WAITING.c.available_at) <= func.date_add(NOW, literal_column("INTERVAL 2 SECOND"))
+_SHORTLY: Final = func.date_add(NOW, literal_column("INTERVAL 2 SECOND"))
+_NEARLY_DUE: Final = func.min(_WAITING.c.available_at) <= _SHORTLY
+_NEXT_DELIVERY: Final = (
+    select(_word(DELIVERY), _NOTHING, func.timestampdiff(literal_column("MICROSECOND"), NOW, deliveries.c.lease_until))
+    .with_hint(deliveries, "FORCE INDEX (ix_deliveries_lease)", "mysql")
+    .where(deliveries.c.state == _word(DeliveryState.LEASED), deliveries.c.lease_until <= _SHORTLY)
+    .order_by(deliveries.c.lease_until)
+    .limit(literal_column("1"))
+)
 
 NEWS: Final = compile_statement(
     union_all(
         select(_word(OTHERS), _NOTHING, _NONE).where(_OTHERS),
-        _over(deliveries, "ix_deliveries_lease", DeliveryState.LEASED, deliveries.c.lease_until),
+        _NEXT_DELIVERY,
         _over(attempts, "ix_attempts_lease", AttemptState.LEASED, attempts.c.lease_until),
         _over(attempts, "ix_attempts_lease", AttemptState.RUNNING, attempts.c.lease_until),
         _over(tasks, "ix_tasks_overdue", TaskState.WAITING, tasks.c.start_before),
         SOON.with_only_columns(_word(SCHEDULE), _NOTHING, func.to_seconds(schedules.c.due_at)).limit(
             literal_column("1")
         ),
-        _pending(0),
-        _pending(1),
+        _pending(Phase.UNTRIED),
+        _pending(Phase.TRIED),
+        _pending(Phase.DUE),
         select(_word(QUEUE), queues.c.queue_id, _DUE_MARK)
         .join_from(queues, _WAITING, literal_column("TRUE"))
         .where(queues.c.queue_id.in_(bindparam("queue_ids", expanding=True)), ~queues.c.paused)
@@ -127,10 +137,11 @@ NEWS: Final = compile_statement(
 """Rows (kind, id, mark):
 
 - OTHERS if other nodes are running;
-- DUE if a lease or a task's time to start is over;
+- DUE if an attempt's lease or a task's time to start is over;
+- DELIVERY if a delivery's lease or delay is over or nearly over. The mark is the time until then, in microseconds.
 - SCHEDULE if a schedule is due or nearly due. The mark is its time.
-- SUBSCRIPTION for each of these subscriptions that has pending deliveries, at most two rows. The mark is the number of
-  the first one.
+- SUBSCRIPTION for each of these subscriptions that has pending deliveries, at most three rows. The mark is the number
+  of the first one.
 - QUEUE for each of these queues that is not paused and has a task that is due or nearly due, or TASKS waiting tasks,
   which may hide one. The mark is a checksum of the due ones among the first TASKS.
 - INSTANCE for each of these worker instances whose newest session is on another node.

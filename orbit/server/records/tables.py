@@ -214,23 +214,36 @@ deliveries: Final = Table(
     Column("attempt_budget", INTEGER(unsigned=True), nullable=False),
     Column("epoch", BIGINT(unsigned=True), nullable=False),  # 0 before the first lease
     id_column("consumer_id", nullable=True),  # the consumer with the newest lease
-    # This consumer released the delivery after starting it, so the attempt is used up.
-    Column("spent", Boolean, nullable=False, server_default=text("0")),
+    # How this consumer released the delivery; see `decide.delivery.Spent`.
+    Column("spent", TINYINT(1), nullable=False, server_default=text("0")),
     digest_column("lease_secret_sha256", nullable=True),
     time_column("lease_until", nullable=True),
     time_column("acked_at", nullable=True),
     time_column("created_at"),
     time_column("updated_at"),
-    # Whether it takes a place in its subscription's window.
+    # Whether it takes a place in the window for nodes that know no delays. Lists by state use it too.
     Column(
         "in_window",
         TINYINT(1),
         Computed("state IN ('LEASED', 'EXPIRED') OR (state = 'PENDING' AND attempts > 0)", persisted=False),
         nullable=False,
     ),
+    Column("cause", String(200)),  # a consumer's text, from the last release with a delay that had one
+    # See `decide.delivery.Phase`. MySQL calculates it, so it is also right in rows that older nodes change.
+    Column(
+        "phase",
+        TINYINT,
+        Computed(
+            "CASE state WHEN 'LEASED' THEN IF(spent > 1, 4, 2) WHEN 'PENDING' THEN"
+            " IF(spent > 1 OR (cause IS NOT NULL AND lease_until IS NULL), 5, IF(attempts > 0, 3, 0))"
+            " WHEN 'EXPIRED' THEN 1 END",
+            persisted=False,
+        ),
+    ),
     UniqueConstraint("delivery_id", name="uq_deliveries_id"),
     UniqueConstraint("subscription_id", "event_id", name="uq_deliveries_event"),
     Index("ix_deliveries_claim", "subscription_id", "in_window", "state", "delivery_no"),
+    Index("ix_deliveries_phase", "subscription_id", "phase", "delivery_no"),
     Index("ix_deliveries_lease", "state", "lease_until"),
     **OPTIONS,
 )

@@ -150,6 +150,8 @@ def _shared(depths: Depths) -> Iterator[Metric]:
             # A queue can have several subscriptions.
             pending_s[one.queue] = max(one.pending_s, pending_s.get(one.queue, 0))
             unacknowledged.update({(one.queue, state.value): number for state, number in one.deliveries.items()})
+            # As in the lists of deliveries, and as nodes that know no delays report them.
+            unacknowledged[one.queue, "LEASED"] += one.delayed
     yield metrics.gauge(
         "orbit_tasks",
         "Tasks that have not ended.",

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Callable
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
 
 FORGET_EVERY_S: Final = 3_600.0
+PAUSE_MIN_S: Final = 0.01
 
 _log = get_logger(__name__)
 
@@ -36,7 +38,7 @@ class Sweeper:
     Each pass begins with the query of `lookout`, and usually ends there, because nothing has expired. The pause between
     passes is `Limits.node_poll_s`, or twice as long if no task and no delivery waits. While other nodes are running, it
     is much shorter, and random, so that the nodes do not all work at the same time. `draw` returns random numbers in
-    [0, 1) for this.
+    [0, 1) for this. A pause ends early when a delivery's delay does, so that a retry is on time.
     """
 
     def __init__(self, platform: Platform, *, draw: Callable[[], float] | None = None) -> None:
@@ -73,13 +75,20 @@ class Sweeper:
                 self._failing = False
                 self.last_pass = time.time()
                 self.swept.fire(count=count)
-            await asyncio.sleep(self._pause_s())
+            await asyncio.sleep(min(self._pause_s(), self._until_delivery_s()))
 
     def _pause_s(self) -> float:
         poll_s = self._platform.limits.node_poll_s
         if self._news.others:
             return min(poll_s, (0.5 + self._draw()) * OTHERS_S)
         return poll_s if self._news.waiting else 2 * poll_s
+
+    def _until_delivery_s(self) -> float:
+        """Return when a pass can end the next lease or delay of a delivery. `pass_once` limits how often it sweeps."""
+        if self._failing:  # the news is old
+            return math.inf
+        allowed_s = self._swept_at + self._platform.limits.node_poll_s / 2 - asyncio.get_running_loop().time()
+        return max(self._news.delivery_s, allowed_s, PAUSE_MIN_S)
 
     async def pass_once(self) -> int:
         """Notify waiting sessions, and end what has expired, if anything has. Return the number of ended rows.

@@ -1,7 +1,7 @@
 """List what was acknowledged since a checkpoint, at a cost that depends only on what is new.
 
 Deliveries are neither committed nor acknowledged in the order of their numbers. So a checkpoint stays behind the
-transactions that may still run, and names the deliveries before it that are open.
+transactions that may still run, and names the deliveries before it that are open; see `decide.checkpoint`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.protocol.http.acknowledged import MAX_OPEN, AcknowledgedPage, Checkpoint
+from orbit.server.decide.checkpoint import naming, resumed, split
 from orbit.server.records import acknowledged as sql
 from orbit.server.services.access import not_found, reach
 
@@ -45,26 +46,29 @@ async def list_page(platform: Platform, caller: Caller, subscription_id: str, si
 
 async def _read(tx: Transaction, subscription_id: str, since: Checkpoint, now: datetime) -> AcknowledgedPage:
     of = {"subscription_id": subscription_id}
+    if split(since)[1] is not None:
+        before = await tx.fetch(sql.OPEN, {**of, "end": since.after, "most": MAX_OPEN + 1})
+        since = resumed(since, len(before), MAX_OPEN)
+    named, mark = split(since)
     ((count, end),) = await tx.fetch(sql.END, {**of, "after": since.after, "page": PAGE})
     end = end or since.after
     # The open ones first: what is acknowledged meanwhile is then in both lists, and not in neither.
     still_open = sorted(number for (number,) in await tx.fetch(sql.OPEN, {**of, "end": end, "most": MAX_OPEN + 1}))
     ((ids, settled),) = await tx.fetch(sql.BETWEEN, {**of, "after": since.after, "end": end, "before": now - SETTLED})
     event_ids = msgspec.json.decode(ids or "[]", type=list[str])
-    if closed := sorted(set(since.open).difference(still_open)):
+    if closed := sorted(set(named).difference(still_open)):
         event_ids += [event_id for (event_id,) in await tx.fetch(sql.AMONG, {**of, "numbers": closed})]
-    settled = settled or since.after
-    after = min(settled, still_open[MAX_OPEN] - 1) if len(still_open) > MAX_OPEN else settled
+    after = settled or since.after
     checkpoint = Checkpoint(
         after=after,
         at_ms=since.at_ms if after == since.after else _ms(now),
-        open=tuple(number for number in still_open if number <= after),
+        open=naming([number for number in still_open if number <= after], mark, MAX_OPEN),
     )
     following = checkpoint if after == end else Checkpoint(after=end, at_ms=_ms(now + SETTLED))
     return AcknowledgedPage(
         event_ids=event_ids,
         checkpoint=checkpoint,
-        recent=settled < end,
+        recent=after < end,
         next=following if count == PAGE else msgspec.UNSET,
     )
 

@@ -62,10 +62,10 @@ async def grant(
 
 
 async def discard(platform: Platform, caller: Caller, delivery_id: str) -> http_tasks.DeliveryRecord:
-    """Give up an expired delivery because nobody needs its event, and record who did it. Return its current state.
+    """Give up a failed delivery because nobody needs its event, and record who did it. Return its current state.
 
-    The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, STATE_CONFLICT if it has
-    attempts left) and the errors of `LanePool.run`. Safe to cancel and to repeat.
+    The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, STATE_CONFLICT unless it
+    is expired or waits for a retry) and the errors of `LanePool.run`. Safe to cancel and to repeat.
     """
 
     async def work(tx: Transaction) -> tuple[Any, ...]:
@@ -126,8 +126,8 @@ async def list_page(
 
 
 def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
-    _, delivery_id, subscription_id, event_id, state, attempts, budget, epoch, lease_until, acked_at, *times = row
-    created_at, updated_at = times
+    _, delivery_id, subscription_id, event_id, state, attempts, budget, epoch, lease_until, acked_at, *rest = row
+    created_at, updated_at, cause = rest
     return http_tasks.DeliveryRecord(
         delivery_id=delivery_id,
         subscription_id=subscription_id,
@@ -141,6 +141,7 @@ def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
         acked_at=format_time(acked_at) if acked_at else UNSET,
         created_at=format_time(created_at),
         updated_at=format_time(updated_at),
+        cause=cause or UNSET,
     )
 
 

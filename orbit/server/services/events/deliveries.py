@@ -25,7 +25,8 @@ from orbit.protocol.json.values import Secret
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.server.decide import delivery as decide
-from orbit.server.decide.delivery import Facts, Ruling, Step
+from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
+from orbit.server.decide.delivery import Delayed, Facts, Phase, Ruling, Step
 from orbit.server.records import deliveries as sql
 from orbit.server.services.access import Caller
 from orbit.server.services.events.subscriptions import load
@@ -33,7 +34,7 @@ from orbit.server.wake import subscription_key, window_key
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import Asked, Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
 
@@ -128,11 +129,14 @@ async def claim(
     consumer_id: str,
     room: int,
     leasing: Callable[[Sequence[Delivery]], None] = lambda _: None,
+    *,
+    retry_room: RetryRoom = ANY_ROOM,
 ) -> Claimed:
     """Lease the oldest available deliveries as one set: at most `room`, `Limits.delivery_batch`, and one frame.
 
     There are none if all are taken, if the window is full, or if the subscription is paused. There is at most one lost
-    delivery, and none if the consumer still has one (see `decide.delivery`).
+    delivery, and none if the consumer still has one (see `decide.delivery`). Due retries come last, as far as
+    `retry_room` and the window allow (see `decide.claim`).
 
     `leasing` is called with the deliveries before the COMMIT. After a cancellation, they may be leased.
     """
@@ -158,17 +162,29 @@ async def claim(
         if lost and await tx.fetch(sql.HOLDS_LOST, {"subscription_id": subscription_id, "consumer_id": consumer_id}):
             lost = []
         tried = sorted([*tried, *lost])
-        window, in_window = locked.rows[0][1], found[sql.IN_WINDOW][0]
-        wanted = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
-        leased = await _lease(tx, consumer_id, wanted, limits) if wanted else {}
+        places = {Phase(int(phase)): int(count) for phase, count in claimable.rows if phase not in sql.KINDS}
+        window, in_window = locked.rows[0][1], sum(places.values())
+        others = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
+        retries: list[int] = []
+        more_retries = bool(found[sql.DUE])
+        # HOLDS_LOST takes a retry in a late attempt for a lost one, so a stream of retries would keep these waiting.
+        if more_retries and lost == found[sql.LOST]:
+            entering = len(set(others).intersection(untried))
+            most = retries_allowed(retry_room, places, window=window, others=len(others), entering=entering)
+            if most := min(most, limit - len(others)):
+                rows = await tx.fetch(sql.RETRIES, {"subscription_id": subscription_id, "room": most})
+                retries = [number for _, number in rows]
+                more_retries = len(retries) == most
+        leased = await _lease(tx, consumer_id, others, retries, limits, room=retry_room) if others or retries else {}
         numbers = tuple(leased)
+        candidates = len(found[sql.TRIED]) + len(found[sql.LOST]) + len(untried) + len(retries)
         claimed = Claimed(
             list(leased.values()),
             numbers,
-            # One row has the window's count, and the query finds only the first of the lost ones.
-            more=len(numbers) == limit or len(numbers) < len(claimable.rows) - 1 or bool(lost),
-            window_left=max(0, window - in_window - len(set(numbers).intersection(untried))),
-            full=len(numbers) < len(wanted),
+            # The query finds only the first of the lost ones.
+            more=len(numbers) == limit or len(numbers) < candidates or bool(lost) or more_retries,
+            window_left=max(0, window - in_window - len(set(numbers).difference(tried))),
+            full=len(numbers) < len(others) + len(retries),
         )
         leasing(claimed.deliveries)
         return claimed
@@ -222,17 +238,23 @@ def _leased_with(proof: Proof, facts: Facts | None) -> bool:
     return proof.lease_secret.matches(facts.lease_secret_sha256) and facts.now < facts.lease_until
 
 
-async def _lease(tx: Transaction, consumer_id: str, numbers: Sequence[int], limits: Limits) -> dict[int, Delivery]:
-    """Lease as many of these locked deliveries as fit into a frame."""
+async def _lease(
+    tx: Transaction, consumer_id: str, others: Sequence[int], retries: Sequence[int], limits: Limits, *, room: RetryRoom
+) -> dict[int, Delivery]:
+    """Lease as many of these locked deliveries as fit into a frame. Retries come last, and must also fit the room."""
+    numbers = {number: place for place, number in enumerate([*others, *retries])}
     largest = READ_FRAMES * limits.frame_bytes // len(numbers)
     read, clock = await tx.together(
         (sql.CONTENTS, {"delivery_nos": list(numbers), "largest": largest}), (sql.CLOCK, {})
     )
-    rows = sorted(read.rows)
+    rows = sorted(read.rows, key=lambda row: numbers[row[0]])
+    if retries:
+        del rows[within(room, [size for *_, size, _ in rows], len(others)) :]
     del rows[decide.fitting((size + 2 * len(trace or "") for *_, trace, size, _ in rows), limits.frame_bytes) :]
     chosen: dict[str, Parameter] = {"delivery_nos": [row[0] for row in rows]}
     if any(row[-1] is None for row in rows):
-        rows = sorted(await tx.fetch(sql.CONTENTS, {**chosen, "largest": max(row[-2] for row in rows)}))
+        rows = await tx.fetch(sql.CONTENTS, {**chosen, "largest": max(row[-2] for row in rows)})
+        rows = sorted(rows, key=lambda row: numbers[row[0]])
     secret, now = Secret.new(), clock.rows[0][0].replace(tzinfo=UTC)
     end = now + timedelta(seconds=limits.delivery_lease_s)
     await tx.execute(
@@ -290,8 +312,9 @@ async def release(platform: Platform, subscription_id: str, release: Release) ->
     """Release deliveries that the consumer does not finish. Return one verdict for each proof, in order.
 
     With `started` false, the delivery is PENDING at once and loses no attempt. With `started` true, the attempt is used
-    up, and the delivery is available again when its lease ends. The connection then only frees the consumer's place. If
-    two releases contradict each other, the first one counts.
+    up, and the delivery is available again when its lease ends. The connection then only frees the consumer's place.
+    With a delay, it is available when that is over, and has no place in the window meanwhile. If two releases
+    contradict each other, the first one counts.
     """
     proofs = [one.proof for one in release.deliveries]
     return await _settle(platform, subscription_id, proofs, partial(decide.release, release.deliveries))
@@ -329,11 +352,20 @@ async def _settle(
     async def work(tx: Transaction) -> Verdicts:
         deliveries = await _lock(tx, proofs, unsent=unsent)
         ruling = judge(deliveries, subscription_id=subscription_id)
-        for step, chosen in ruling.changed.items():
+        if ruling.changed:
             now = next(iter(deliveries.values())).now
-            await tx.execute(sql.CHANGES[step], {"delivery_nos": list(chosen), "now": now})
-            # There is a free place in the window, or an available delivery, for any consumer of the subscription.
-            platform.wake.after(tx, [(window_key if step is Step.ACKNOWLEDGE else subscription_key)(subscription_id)])
+            # Together, because each delivery of a release can have another delay.
+            await tx.together(*(_change(step, chosen, now) for step, chosen in ruling.changed.items()))
+            # There is an available delivery, or a free place in the window, for any consumer of the subscription.
+            available = Step.GIVE_BACK in ruling.changed or Step.SPEND in ruling.changed
+            platform.wake.after(tx, [(subscription_key if available else window_key)(subscription_id)])
         return Verdicts(verdicts=ruling.verdicts)
 
     return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+
+
+def _change(step: Step | Delayed, numbers: Sequence[int], now: datetime) -> Asked:
+    chosen: dict[str, Parameter] = {"delivery_nos": list(numbers), "now": now}
+    if isinstance(step, Delayed):
+        return sql.DELAY, {**chosen, **step._asdict(), "state": step.state.value, "spent": step.spent.value}
+    return sql.CHANGES[step], chosen

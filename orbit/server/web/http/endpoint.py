@@ -125,7 +125,7 @@ class Endpoint:
     """The definition of an operation. The server and the OpenAPI document both use it.
 
     A path has at most one parameter, an id or `name`. If `permission` is None, any credential is enough; otherwise the
-    caller also needs those in `also`.
+    caller also needs those in `also`. A caller with the permission `instead` needs no other.
 
     If `request` has no members, the body may be missing. A `batch` may be larger than other requests. If its entries
     are checked one by one, it is read as `entries`, but the document describes `request`. If it is `traced`, it creates
@@ -138,6 +138,7 @@ class Endpoint:
     summary: str
     permission: Permission | None
     also: tuple[Permission, ...] = ()
+    instead: Permission | None = None
     handler: Callable[[Call], Awaitable[Answer | msgspec.Struct]]
     response: type[msgspec.Struct]
     request: type[msgspec.Struct] | None = None
@@ -204,8 +205,9 @@ async def _perform(endpoint: Endpoint, request: Request, request_id: str) -> Ans
     platform: Platform = request.app.state.platform
     authenticate = partial(caller_of, request.headers, platform)
     caller = await authenticate()
-    for permission in endpoint.permissions:
-        require(caller, permission)
+    if endpoint.instead not in caller.permissions:
+        for permission in endpoint.permissions:
+            require(caller, permission)
     ids = [(parse_name if name == "name" else parse_id)(value, name) for name, value in request.path_params.items()]
     operation_key = _operation_key(request) if endpoint.keyed else ""
     query = _query(endpoint, request)

@@ -122,6 +122,8 @@ def _for_every_engine(schema: Any) -> Any:
 
 def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[str, Any]:
     permission = ", ".join(f"`{one}`" for one in endpoint.permissions) or "any credential"
+    if endpoint.instead is not None:
+        permission += f" or `{endpoint.instead}`"
     operation: dict[str, Any] = {
         "operationId": endpoint.name,
         "summary": endpoint.summary,

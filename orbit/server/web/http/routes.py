@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
+from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -29,7 +30,7 @@ from orbit.protocol.http.tasks import (
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues
 from orbit.server.services.access import Permission
-from orbit.server.services.events import acknowledged, administration, subscriptions
+from orbit.server.services.events import acknowledged, administration, failures, subscriptions
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
@@ -202,6 +203,26 @@ ENDPOINTS: Final = (
         response=AcknowledgedPage,
     ),
     Endpoint(
+        method="GET",
+        path="/v1/subscriptions/{subscription_id}/failures",
+        name="listFailures",
+        summary="Count the unfinished deliveries that consumers have released with a cause, by cause.",
+        permission=Permission.EVENTS_READ,
+        handler=lambda call: failures.count(call.platform, call.caller, call.id),
+        response=Failures,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/failures/retry",
+        name="retryFailures",
+        summary="Make the waiting failures due now, all or those of one cause. This try uses no attempt.",
+        permission=Permission.EVENTS_CONSUME,
+        instead=Permission.EVENTS_MANAGE,
+        handler=lambda call: failures.retry(call.platform, call.caller, call.id, call.request),
+        request=RetryFailures,
+        response=FailuresRetried,
+    ),
+    Endpoint(
         method="POST",
         path="/v1/deliveries/{delivery_id}/grant",
         name="grantAttempts",
@@ -219,7 +240,7 @@ ENDPOINTS: Final = (
         method="POST",
         path="/v1/deliveries/{delivery_id}/discard",
         name="discardDelivery",
-        summary="Give up an EXPIRED delivery for good. It is then DISCARDED.",
+        summary="Give up a delivery for good that is EXPIRED or waits for a retry. It is then DISCARDED.",
         permission=Permission.EVENTS_MANAGE,
         handler=lambda call: administration.discard(call.platform, call.caller, call.id),
         request=DiscardDelivery,

@@ -19,6 +19,7 @@ from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_t
 from orbit.protocol.worker import frames as worker_frames
 from orbit.server.records import browse
 from orbit.server.records.depths import MOST
+from orbit.server.records.failures import read_failures
 from orbit.server.records.keys import labels_of
 from orbit.server.services.schedules.manage import of_queue
 from orbit.server.web.pages.problems import problems
@@ -215,6 +216,8 @@ async def _subscription(tx: Transaction, subscription_id: str) -> Content:
             "id": subscription_id,
             "subscription": await _row(tx, browse.SUBSCRIPTION, _SUBSCRIPTION, subscription_id),
             "stuck": await tx.fetch(browse.STUCK, {"id": subscription_id}),
+            "retries": await tx.fetch(browse.RETRIES, {"id": subscription_id}),
+            "failures": await read_failures(tx, subscription_id),
         },
     )
 

@@ -34,6 +34,7 @@ from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.runtime.lease_clock import now
 from orbit.runtime.logs import get_logger
+from orbit.server.decide.claim import retry_room
 from orbit.server.handoff import Waiter
 from orbit.server.services.events import deliveries
 from orbit.server.services.events.deliveries import Given
@@ -221,9 +222,15 @@ class Consumer:
             self._more = True  # unless the claim shows that there are none
             if credit < 1 or self._silent() or self._platform.draining.is_set():
                 return False
+            room = retry_room(self._capacity, self._set_bytes, [one.size for one in self._outstanding.values()])
             try:
                 claimed = await deliveries.claim(
-                    self._platform, self._subscription_id, self._greeted.consumer_id, credit, self._lease
+                    self._platform,
+                    self._subscription_id,
+                    self._greeted.consumer_id,
+                    credit,
+                    self._lease,
+                    retry_room=room,
                 )
             except DatabaseError as error:
                 _log.warning("claim failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
@@ -337,6 +344,7 @@ class Consumer:
             capacity=capacity,
             renewable_s=self._platform.limits.delivery_renewable_s,
             sets=True,
+            delays=True,
         )
 
 
