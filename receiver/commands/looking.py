@@ -1,9 +1,12 @@
-"""Read the receiver's tables for a person, and print the rows."""
+"""Read the receiver's tables for a person, add what Orbit knows, and print the rows."""
 
 from __future__ import annotations
 
+import asyncio
+import os
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
@@ -11,14 +14,22 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
+from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import word
+from receiver.commands.errors import sentence
+from receiver.commands.run import say
+from receiver.handler.call import VARIABLE
 from receiver.inbox.look import CALL_S, Look
+from receiver.observe.backlog import discarded_in_orbit
+from receiver.quarantine.rows import Quarantine, State
+from receiver.settings import WRONG, load_consume
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 
     from orbit.terminal.lines import Members
     from receiver.inbox.look import StoredEvent
+    from receiver.quarantine.rows import Entry
     from receiver.settings import Settings
 
 EVENT_FIRST: Final = (
@@ -33,16 +44,46 @@ EVENT_FIRST: Final = (
     "handler",
 )
 
-
 ID_IN_TEXT: Final = "event_id_in_text"
 """Only shown if somebody has changed the id of the row, or has copied the row."""
 
+ORBIT_S: Final = 20.0
+
+T = TypeVar("T")
+
 
 @asynccontextmanager
-async def looking(settings: Settings) -> AsyncIterator[Look]:
+async def looking(settings: Settings) -> AsyncIterator[tuple[Look, Quarantine]]:
     """Open the tables of the configured receiver."""
     async with Lane(settings.dsn, name="receiver-look") as lane:
-        yield Look(lane, **settings.scope, budget_s=CALL_S)
+        yield Look(lane, **settings.scope, budget_s=CALL_S), Quarantine(lane, **settings.scope)
+
+
+async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: str) -> T | None:
+    """Call `ask` with a client and the subscription, for a command that also works without Orbit and its settings.
+
+    If that fails, say `otherwise` with the reason, and return None.
+    """
+    try:
+        settings = load_consume({name: value for name, value in os.environ.items() if name != VARIABLE})
+        async with asyncio.timeout(ORBIT_S), OrbitClient(settings.url, settings.credentials) as client:
+            return await ask(client, settings.subscription_id)
+    except (OrbitError, TimeoutError, *WRONG) as error:
+        say(f"{otherwise}: {sentence(error) or 'Orbit does not answer'}")
+        return None
+
+
+async def discards_of_orbit(delivery_ids: Collection[str]) -> set[str]:
+    """Return those of the deliveries that were discarded in Orbit. Their rows only say so if a receiver has run."""
+    unknown = "it is not known whether events were discarded in Orbit"
+    found = await ask_orbit(partial(discarded_in_orbit, among=delivery_ids), unknown) if delivery_ids else None
+    return found or set()
+
+
+async def with_discards(entries: list[Entry]) -> list[Entry]:
+    """Return the entries with the states that they have if discards in Orbit count too."""
+    discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is State.OPEN])
+    return [one._replace(state=State.DISCARDED) if one.delivery_id in discarded else one for one in entries]
 
 
 def members_of(stored: StoredEvent) -> Members:

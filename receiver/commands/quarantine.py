@@ -1,10 +1,13 @@
-"""`receiver quarantine`: look at refused events, try them again, and let Orbit deliver them again."""
+"""`receiver quarantine`: look at refused events, and have them stored, delivered again or discarded."""
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final
+import time
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
@@ -14,36 +17,46 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import HTTPError, Limits, OrbitClient, TransportError, new_operation_key
+from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, OrbitError, TransportError, new_operation_key
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from orbit.terminal.lines import members, word
+from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.commands.looking import damage, document, looking
+from receiver.commands.errors import sentence
+from receiver.commands.looking import ask_orbit, damage, discards_of_orbit, document, looking, with_discards
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
-from receiver.inbox.outcome import EventRefused, HandlerFailed
-from receiver.inbox.settle import Undecided
+from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
-from receiver.observe.backlog import PAGE, expired_deliveries
-from receiver.quarantine.refusal import different, explain
+from receiver.observe.backlog import PAGE, cause_of, deliveries_in, tried_deliveries
+from receiver.quarantine.refusal import KEPT, Refused, different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
+from receiver.repair.loss.frozen import frozen
 from receiver.settings import load, load_consume
 from receiver.setup.binding import check_binding
 from receiver.setup.startup import check_again, check_at_start
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
+    from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
     from receiver.quarantine.rows import Entry
     from receiver.settings import ConsumeSettings, Settings
 
 CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
+LATER: Final = (
+    "the receiver will not store what is marked here. To finish, with the permission events:manage, run:"
+    " receiver quarantine discard --cause discarded"
+)
+HELD_S: Final = 5.0
+"""Orbit cannot discard a delivery while a consumer has it. So a discard is repeated for this time."""
 
 _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
+_cause: Final = click.option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
+_attempts: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
 
 
 @click.group()
@@ -51,8 +64,8 @@ def quarantine() -> None:
     """Look at refused events and try them again.
 
     The receiver keeps events that conflict with stored ones, invalid events, and those for which your handler failed.
-    They are not acknowledged, so Orbit sends them again until their deliveries are EXPIRED. Each is named by the id of
-    its delivery.
+    They are not acknowledged, so Orbit sends them again, with growing delays, until their deliveries are EXPIRED. Each
+    is named by the id of its delivery.
     """
     configure_logging("WARNING")
 
@@ -61,12 +74,12 @@ def quarantine() -> None:
 @click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
 @json_option
 def list_entries(*, everything: bool, as_json: bool) -> None:
-    """List refused events, the last ones first."""
-    out = Printer(as_json)
+    """List refused events, the last ones first. At most 1,000 are kept; `receiver status` counts all."""
+    out = Printer(as_json, ("delivery_id", "key", "handler"))  # the first columns of a table
 
     async def work(settings: Settings) -> None:
-        async with _opened(settings) as rows:
-            entries = await rows.entries()
+        async with looking(settings) as (_, rows):
+            entries = await with_discards(await rows.entries())
         with out.table(nothing="there are no refused events"):
             for entry in entries:
                 if everything or entry.state is State.OPEN:
@@ -86,22 +99,22 @@ def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
     """
 
     async def work(settings: Settings) -> Members | None:
-        async with _opened(settings) as rows, looking(settings) as look:
+        async with looking(settings) as (look, rows):
             if (found := await rows.read(delivery_id)) is None:
                 return None
             entry, text = found
-            shown = _members(entry)
+            said = _members(*await with_discards([entry]))
             if entry.recorded_event_id is not None:
                 stored = await look.event(entry.recorded_event_id)
                 if stored is not None:
-                    shown |= (
+                    said |= (
                         damage("event", stored.event, is_object=True)
                         or damage("refused event", text, is_object=True)
                         or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
                     )
                     if body_of(stored.event, stored.sha256) is Body.CHANGED:
-                        shown["detail"] = word(CHANGED)
-        return shown | (document("event", text) if show_event else {})
+                        said["detail"] = word(CHANGED)
+        return said | (document("event", text) if show_event else {})
 
     found = run(work(read_settings(load)))
     if found is None:
@@ -112,70 +125,104 @@ def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
 @quarantine.command(epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"))
 @_delivery_ids
 @click.option("--all", "everything", is_flag=True, help="Try all events that wait for a person, oldest first.")
+@click.option("--include-discarded", is_flag=True, help="Store the named events although a person has discarded them.")
 @json_option
-def retry(delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
+def retry(delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool) -> None:
     """Store refused events after their cause was removed.
 
     Each is stored by the same rules and in the same transaction as an event that has just arrived, and your own
     function in RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still
-    refused stays where it is.
+    refused stays where it is. Orbit then sends the stored ones again, so that they are acknowledged.
 
     The exit code is 0 if all events are stored, and 1 otherwise.
     """
-    _either(delivery_ids, everything=everything)
+    _either(delivery_ids, everything, "--all")
     out = Printer(as_json, one_by_one=True)
 
-    async def work(settings: ConsumeSettings) -> tuple[int, int]:
-        done = failed = 0
+    async def work(settings: ConsumeSettings) -> bool:
+        stored = set()
         async with Lane(settings.dsn, name="receiver-retry") as lane:
             await check_at_start(lane)
             await _check_binding(lane, settings)
-            store = Store(lane, **settings.for_store)
-            async with _opened(settings) as rows:
-                for delivery_id in await _chosen(rows, delivery_ids):
-                    result = await _try(store, rows, delivery_id)
-                    done += "reason" not in result
-                    failed += "reason" in result
-                    out.members({name: word(value) for name, value in result.items()})
-        return done, failed
+            store, rows = Store(lane, **settings.for_store), Quarantine(lane, **settings.scope)
+            entries = [] if delivery_ids else reversed(await rows.entries())
+            states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
+            states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
+            chosen = delivery_ids or _with(State.OPEN, states)
+            for delivery_id in chosen:
+                if states.get(delivery_id) is State.DISCARDED and not include_discarded:
+                    result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
+                elif "reason" not in (result := await _try(store, rows, delivery_id)):
+                    stored.add(delivery_id)
+                out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        if stored:
+            later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
+            await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
+        return stored == set(chosen)
 
     configure_logging("ERROR")
-    done, failed = run(work(read_settings(load_consume)))
-    if done:
-        say(
-            "if a delivery is EXPIRED, Orbit only gets its acknowledgement after:"
-            " receiver quarantine grant DELIVERY_ID --attempts 5"
-        )
-    if failed:
+    if not run(work(read_settings(load_consume))):
         raise SystemExit(FAILURE)
 
 
-@quarantine.command()
-@click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, required=True, type=IdArgument())
-@click.option(
-    "--delivery",
-    "in_orbit",
-    is_flag=True,
-    help="Also give up the EXPIRED deliveries in Orbit, so that they free their places in the subscription's window."
-    " Needs the permission events:manage.",
+@quarantine.command(
+    epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause version_conflict")
 )
-def discard(delivery_ids: Sequence[str], *, in_orbit: bool) -> None:
-    """Mark refused events as not needed.
+@_cause
+@_attempts(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")
+def redeliver(cause: str | None, attempts: int) -> None:
+    """Let Orbit send all failed results again now.
 
-    They are not listed and not counted any more. Nothing is deleted.
+    Run this after a repair. Results that wait for their next attempt come at once, and this try uses no attempt. Those
+    that are EXPIRED get new attempts, which needs the permission events:manage. Discarded results stay discarded.
     """
 
+    async def work(settings: ConsumeSettings) -> tuple[int, int]:
+        async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+            discarded = await rows.discarded()
+
+            def wanted(one: DeliveryRecord) -> bool:
+                return one.event_id not in discarded and cause in (None, one.cause)
+
+            return await _redeliver(client, settings.subscription_id, attempts, wanted)
+
+    waiting, granted = run(work(read_settings(load_consume)))
+    write_lines(f"waiting={waiting} expired={granted}")
+
+
+@quarantine.command(
+    epilog=examples("receiver quarantine discard DELIVERY_ID", "receiver quarantine discard --cause invalid")
+)
+@_delivery_ids
+@_cause
+@click.option("--delivery", "strict", is_flag=True, help="Exit with 1 if a delivery could not be discarded in Orbit.")
+def discard(delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
+    """Give up refused events, here and in Orbit.
+
+    They are not stored, listed or counted any more. Nothing is deleted. Orbit's part needs the permission
+    events:manage. If it fails, the receiver still does not store the events, and the command says what remains to do.
+    """
+    _either(delivery_ids, cause is not None, "--cause")
+
     async def work(settings: Settings) -> list[str]:
-        async with _opened(settings, checked=True) as rows:
-            problems = [_unknown(one) for one in delivery_ids if not await rows.discard(one)]
-        if in_orbit and not problems:
-            async with OrbitClient(settings.url, settings.credentials) as client:
-                problems = [
-                    f"Orbit still sends delivery {one}; discard it again when it is EXPIRED"
-                    for one in delivery_ids
-                    if not await _settled(client.discard_delivery(one))
-                ]
-        return problems
+        async with Lane(settings.dsn, name="receiver-quarantine") as lane:
+            await check_again(lane)
+            rows, chosen = Quarantine(lane, **settings.scope), list(delivery_ids)
+            await rows.discard(*chosen)  # first, so that it holds whatever Orbit says
+            if cause is not None or set(chosen) - set(await rows.states(chosen)):
+                copy = partial(_discard_copies, rows=rows, delivery_ids=delivery_ids, cause=cause)
+                if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
+                    return ["nothing was discarded"]
+                chosen = chosen or found or []
+            remains = await _discard_in_orbit(settings, list(await rows.states(chosen)))
+            states = await rows.states(chosen)
+        for one in _with(State.STORED, states):
+            say(f"the result of delivery {one} is already stored, and a discard does not undo that")
+        if cause is not None:
+            write_lines(f"discarded={len(_with(State.DISCARDED, states))}")
+        if remains and not strict:
+            say(remains)
+        return [_unknown(one) for one in chosen if one not in states] + ([remains] if remains and strict else [])
 
     if problems := run(work(read_settings(load))):
         fail("; ".join(problems), FAILURE)
@@ -186,20 +233,27 @@ def discard(delivery_ids: Sequence[str], *, in_orbit: bool) -> None:
 def expired(*, as_json: bool) -> None:
     """List deliveries that Orbit has given up, oldest first.
 
-    They have no attempts left. `quarantine` says what the receiver knows about the event; without it, the event was not
-    refused, and the receiver's log has the reason.
+    They have no attempts left. `quarantine` says what the receiver knows about the event; without it, the quarantine
+    was full or the event was not refused, and `cause` or the receiver's log has the reason.
     """
-    out = Printer(as_json, ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at"))
+    first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
+    out = Printer(as_json, ("delivery_id", "key", "handler", *first))
 
     async def work(settings: ConsumeSettings) -> None:
-        async with _opened(settings) as rows, OrbitClient(settings.url, settings.credentials) as client:
-            deliveries = await expired_deliveries(client, settings.subscription_id)
-            known = {entry.delivery_id: entry for entry in await rows.entries()} if deliveries else {}
+        async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+            deliveries = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED)
+            known = {
+                one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
+                for one in (await rows.entries() if deliveries else ())
+            }
+            others = [one.event_id for one in deliveries if one.event_id not in known]
+            with suppress(HTTPError):  # an older node does not give its events out
+                async for event in frozen(client, settings.subscription_id, others):
+                    known[event.event_id] = {"key": event.key, "handler": event.handler}
         with out.table(nothing="there are no expired deliveries"):
-            for delivery in deliveries:
-                entry = known.get(delivery.delivery_id)
-                said = {} if entry is None else {"quarantine": word(entry.state), "reason": word(entry.reason)}
-                out(msgspec.Raw(msgspec.json.encode(members(delivery) | said)))
+            for one in deliveries:
+                said = {name: word(value) for name, value in known.get(one.event_id, {}).items() if value}
+                out.members(shown(members(one) | said, first=first))
 
     run(work(read_settings(load_consume)))
 
@@ -211,37 +265,22 @@ def expired(*, as_json: bool) -> None:
 )
 @_delivery_ids
 @click.option("--all", "everything", is_flag=True, help="All deliveries of the subscription that are EXPIRED now.")
-@click.option(
-    "--attempts", type=click.IntRange(1, Limits().grant_max), required=True, help="Number of additional attempts."
-)
+@_attempts(required=True, help="Number of additional attempts.")
 def grant(delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
     """Let Orbit send expired deliveries again.
 
     First remove the reason why they expired. Needs the permission events:manage.
     """
-    _either(delivery_ids, everything=everything)
+    _either(delivery_ids, everything, "--all")
 
-    async def work(settings: ConsumeSettings) -> tuple[int, int]:
-        granted = 0
+    async def work(settings: ConsumeSettings) -> None:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            chosen = list(delivery_ids)
-            if everything:
-                chosen += [one.delivery_id for one in await expired_deliveries(client, settings.subscription_id)]
-            for start in range(0, len(chosen), PAGE):
-                granting = (client.grant(new_operation_key(), one, attempts) for one in chosen[start : start + PAGE])
-                granted += sum(await asyncio.gather(*map(_settled, granting)))
-        return granted, len(chosen) - granted
+            listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []
+            chosen = delivery_ids or [one.delivery_id for one in listed]
+            granted = await _grant(client, chosen, attempts)
+        write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
-    granted, acknowledged = run(work(read_settings(load_consume)))
-    write_lines(f"granted={granted} already_acknowledged={acknowledged}")
-
-
-@asynccontextmanager
-async def _opened(settings: Settings, *, checked: bool = False) -> AsyncIterator[Quarantine]:
-    async with Lane(settings.dsn, name="receiver-quarantine") as lane:
-        if checked:
-            await check_again(lane)
-        yield Quarantine(lane, **settings.scope)
+    run(work(read_settings(load_consume)))
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:
@@ -255,21 +294,78 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:
         await check_binding(None, lane, settings)
 
 
-async def _settled(change: Coroutine[Any, Any, object]) -> bool:
-    """Wait for a change in Orbit. Return false if the state of the delivery does not allow it."""
+async def _redeliver(
+    client: OrbitClient, subscription_id: str, attempts: int, wanted: Callable[[DeliveryRecord], bool]
+) -> tuple[int, int]:
+    """Make failed deliveries due, and others that wait for the same cause. Count the waiting and the expired ones."""
+    chosen = [one for one in await tried_deliveries(client, subscription_id) if wanted(one)]
+    expired = [one.delivery_id for one in chosen if one.state is DeliveryState.EXPIRED]
+    causes = {one.cause for one in chosen if one.cause and one.state is not DeliveryState.EXPIRED}
+    # These come first, because they need no more than the credential of a receiver.
+    waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
+    return waiting, await _grant(client, expired, attempts)
+
+
+async def _grant(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
+    refused = await _change_each(lambda one: client.grant(new_operation_key(), one, attempts), delivery_ids)
+    return len(delivery_ids) - len(refused)
+
+
+async def _discard_copies(
+    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Collection[str], cause: str | None
+) -> list[str]:
+    """Discard the rows of failed deliveries, by id or by cause, and return these. Missing rows are made first.
+
+    Orbit's discard alone would not do: it holds for one subscription, and is lost if Orbit is restored.
+    """
+    discarded = await rows.discarded()
+    chosen = {
+        one.delivery_id: one
+        for one in await tried_deliveries(client, subscription_id)
+        if one.delivery_id in delivery_ids or (cause is not None and cause_of(one, discarded) == cause)
+    }
+    for delivery in (chosen[one] for one in chosen.keys() - await rows.states(chosen)):
+        said = delivery.cause or "Orbit has no cause"
+        reason = next((one for one in KEPT if said.startswith(one)), Outcome.UNAVAILABLE)
+        for text in filter(None, (await client.read_events(subscription_id, [delivery.event_id])).texts):
+            await rows.keep(Refused.of(delivery.delivery_id, text, reason, Exception(said)), even_if_full=True)
+    await rows.discard(*chosen)
+    return list(chosen)
+
+
+async def _discard_in_orbit(settings: Settings, delivery_ids: Sequence[str]) -> str | None:
+    """Discard deliveries whose rows are marked. Return what remains to do, if anything."""
+    until = time.monotonic() + HELD_S
     try:
-        await change
-    except HTTPError as error:
-        if error.code != ErrorCode.STATE_CONFLICT:
-            raise
-        return False
-    return True
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
+            while delivery_ids := await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND):
+                if time.monotonic() > until:
+                    return f"Orbit still sends delivery {delivery_ids[0]}; {LATER}"
+                await asyncio.sleep(0.2)
+    except OrbitError as error:
+        return f"Orbit has not discarded all deliveries: {sentence(error)}; {LATER}"
+    return None
 
 
-async def _chosen(rows: Quarantine, delivery_ids: Sequence[str]) -> Sequence[str]:
-    if delivery_ids:
-        return delivery_ids
-    return [entry.delivery_id for entry in reversed(await rows.entries()) if entry.state is State.OPEN]
+async def _change_each(
+    change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, done: ErrorCode | None = None
+) -> list[str]:
+    """Change deliveries in Orbit. Return those whose state does not allow it. The error `done` is a success."""
+    refused = []
+
+    async def one(delivery_id: str) -> None:
+        try:
+            await change(delivery_id)
+        except HTTPError as error:
+            if error.code == ErrorCode.STATE_CONFLICT:
+                refused.append(delivery_id)
+            elif done is None or error.code != done:
+                raise
+
+    for start in range(0, len(delivery_ids), PAGE):
+        await asyncio.gather(*map(one, delivery_ids[start : start + PAGE]))
+    return refused
 
 
 async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, str]:
@@ -279,15 +375,17 @@ async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, st
     except (EventRefused, Undecided) as error:
         reason = explain(error if isinstance(error, EventRefused) else error.failure)
         todo = "; repair the function" if isinstance(error, HandlerFailed) else ""
-        return {"delivery_id": delivery_id, "outcome": error.outcome, "reason": reason + todo}
-    if applied is None:
-        return {"delivery_id": delivery_id, "outcome": "unknown", "reason": _unknown(delivery_id)}
-    return {"delivery_id": delivery_id, "outcome": applied.outcome}
+        return {"outcome": error.outcome, "reason": reason + todo}
+    return {"outcome": "unknown", "reason": _unknown(delivery_id)} if applied is None else {"outcome": applied.outcome}
 
 
-def _either(delivery_ids: Sequence[str], *, everything: bool) -> None:
-    if bool(delivery_ids) is everything:
-        raise click.UsageError("give either the ids of deliveries, or --all")
+def _with(state: State, states: dict[str, State]) -> list[str]:
+    return [delivery_id for delivery_id, found in states.items() if found is state]
+
+
+def _either(delivery_ids: Sequence[str], given: bool, option: str) -> None:
+    if bool(delivery_ids) is given:
+        raise click.UsageError(f"give either the ids of deliveries, or {option}")
 
 
 def _unknown(delivery_id: str) -> str:
@@ -295,19 +393,9 @@ def _unknown(delivery_id: str) -> str:
 
 
 def _members(entry: Entry) -> Members:
-    """Return the members without those that have no value. The most important ones come first."""
-    said = {
-        "delivery_id": entry.delivery_id,
-        "reason": entry.reason,
-        "state": entry.state,
-        "times_seen": str(entry.times_seen),
-        "last_seen_at": format_time(entry.last_seen_at),
-        "event_id": entry.event_id,
-        "task_id": entry.task_id,
-        "detail": entry.detail,
-        "first_seen_at": format_time(entry.first_seen_at),
-        "event_sha256": entry.event_sha256,
-        "recorded_event_id": entry.recorded_event_id,
-        "recorded_sha256": entry.recorded_sha256,
+    """Return the members without those that have no value."""
+    return {
+        name: word(format_time(value) if isinstance(value, datetime) else str(value))
+        for name, value in entry._asdict().items()
+        if value is not None
     }
-    return {name: word(value) for name, value in said.items() if value is not None}

@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 @click.option(
     "--include-refused",
     is_flag=True,
-    help="Also rebuild the views of tasks with a refused event that waits for a person. First make sure that the stored"
-    " events are right.",
+    help="Also rebuild the views of tasks with a conflicting or invalid event that waits for a person. First make sure"
+    " that the stored events are right.",
 )
 @log_level_option
 def rebuild_view(task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Repair views that do not fit the stored events.
 
     It prints the number of changes. Receivers can go on meanwhile. It deletes nothing, and does not change views whose
-    last event is missing. It also leaves out tasks with a refused event that waits for a person, and names them: the
-    refused event can be the right one, and the stored one wrong. The account needs SELECT, INSERT and UPDATE.
+    last event is missing. It also leaves out and names tasks with a conflicting or invalid event in the quarantine,
+    because that can be the right one. A failed handler leaves no task out. The account needs SELECT, INSERT and UPDATE.
 
     The exit code is 0 if no problems remain, and 1 otherwise.
     """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -12,12 +13,22 @@ from orbit.protocol.json.values import format_time, parse_key
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient
 from orbit.terminal.ids import IdArgument
-from orbit.terminal.lines import shown, word
+from orbit.terminal.lines import line, shown, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.commands.looking import EVENT_FIRST, ID_IN_TEXT, damage, document, looking, members_of
+from receiver.commands.looking import (
+    EVENT_FIRST,
+    ID_IN_TEXT,
+    ask_orbit,
+    damage,
+    document,
+    looking,
+    members_of,
+    with_discards,
+)
 from receiver.commands.run import FAILURE, fail, read_settings, run, say
 from receiver.inbox.body import Body, body_of
-from receiver.observe.find import Told, by_key, told_by
+from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by
+from receiver.quarantine.rows import State
 from receiver.settings import load
 
 if TYPE_CHECKING:
@@ -25,6 +36,7 @@ if TYPE_CHECKING:
 
     from orbit.terminal.lines import Members
     from receiver.inbox.look import Look
+    from receiver.quarantine.rows import Quarantine
     from receiver.settings import Settings
 
 _SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
@@ -48,11 +60,15 @@ def show() -> None:
 @_SHOW_RESULT
 @json_option
 def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_json: bool) -> None:
-    """Show the view of a task: its newest known state."""
+    """Show the view of a task: its newest known state.
+
+    If a result of the task has failed, this says so, with the cause and the id of its delivery.
+    """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
 
-    async def work(look: Look, settings: Settings) -> Members | None:
+    async def work(look: Look, rows: Quarantine, settings: Settings) -> Members | None:
+        failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
         if key is not None:
             async with OrbitClient(settings.url, settings.credentials) as client:
@@ -62,6 +78,8 @@ def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_jso
             wanted = next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
         view = await look.view(wanted)
         if view is None:
+            if failed:
+                fail(f"{settings.consumer_name} has stored no result of this task", FAILURE)
             return None
         found = {
             "task_id": wanted,
@@ -81,7 +99,8 @@ def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_jso
             for name in ("error_code", "key", "handler", "retry_of", "labels")
             if (value := getattr(told, name))
         }
-        return {name: word(value) for name, value in found.items()} | about | damaged | result
+        failure = {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)} if failed else {}
+        return {name: word(value) for name, value in found.items()} | about | damaged | result | failure
 
     _print(work, f"task {task_id}" if key is None else f"key {key}", (), as_json=as_json, show_result=show_result)
 
@@ -98,7 +117,7 @@ def show_event(event_id: str, *, show_result: bool, as_json: bool) -> None:
     `result_sha256` is then its digest.
     """
 
-    async def work(look: Look, _: Settings) -> Members | None:
+    async def work(look: Look, *_: object) -> Members | None:
         stored = await look.event(event_id)
         if stored is None:
             return None
@@ -113,8 +132,22 @@ def show_event(event_id: str, *, show_result: bool, as_json: bool) -> None:
     _print(work, f"event {event_id}", EVENT_FIRST, as_json=as_json, show_result=show_result)
 
 
+async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
+    """Find the results of a task that have failed, and say so."""
+    failed = []
+    for one in await with_discards(await rows.about(task_id, key)):
+        cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is State.DISCARDED else "")
+        failed.append(FailedResult(one.delivery_id, one.task_id, one.key, one.handler, cause))
+    asking = partial(failed_in_orbit, task_id=task_id, key=key)
+    failed = failed or await ask_orbit(asking, "it is not known whether Orbit has a failed result of this task") or []
+    for result in failed:
+        names = {name: word(value) for name, value in result._asdict().items() if value}
+        say(f"a result has failed and is not stored: {line(names, as_json=False)}")
+    return failed
+
+
 def _print(
-    read: Callable[[Look, Settings], Awaitable[Members | None]],
+    read: Callable[[Look, Quarantine, Settings], Awaitable[Members | None]],
     what: str,
     first: Collection[str],
     *,
@@ -125,8 +158,8 @@ def _print(
     settings = read_settings(load)
 
     async def work() -> Members | None:
-        async with looking(settings) as look:
-            return await read(look, settings)
+        async with looking(settings) as (look, rows):
+            return await read(look, rows, settings)
 
     found = run(work())
     if found is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -18,15 +19,15 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.examples import examples
+from orbit.terminal.lines import printable
 from orbit.terminal.options import AddressOption
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, read_settings, run, say
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
-from receiver.observe.backlog import read_backlog
-from receiver.observe.problems import NO_QUARANTINE, problems
-from receiver.observe.tally import Tally
+from receiver.observe.backlog import discarded_in_orbit, read_backlog
+from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck, NodeTooOld
 from receiver.settings import load_consume
@@ -43,6 +44,7 @@ ANSWER_S: Final = 5.0
 COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
+STORING: Final = "storing"
 
 T = TypeVar("T")
 
@@ -60,7 +62,8 @@ def status(*, http: Address | None, as_json: bool) -> None:
     """Show whether everything works.
 
     This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
-    is not acknowledged. `stored_last_24_h` are the events of all instances.
+    is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
+    have failed and are not stored; the quarantine only keeps the first 1,000.
 
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
@@ -71,14 +74,14 @@ def status(*, http: Address | None, as_json: bool) -> None:
     found = run(collect(settings, http))
     wrong = found["problems"]
     if not as_json:
-        for name in ("events_last_15_min", "events_since_start"):
+        for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
             if events := found.get(name):
                 found[name] = ", ".join(f"{number} {what}" for what, number in events.items())
         found["problems"] = len(wrong)
     Printer(as_json)(msgspec.Raw(msgspec.json.encode(found)))
     if not as_json:
         for problem in wrong:
-            say(f"problem: {problem}")
+            say(f"problem: {printable(problem)}")
     if wrong:
         raise SystemExit(FAILURE)
 
@@ -96,11 +99,12 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-status", only_reads=True) as lane,
+        Lane(settings.dsn, name="receiver-status", only_reads=True) as second,
     ):
         instance, database, backlog = await asyncio.gather(
             answered(ask_instance(http)),
-            answered(_database(lane, settings)),
-            answered(read_backlog(client, settings.subscription_id)),
+            answered(_database(lane, client, settings)),
+            answered(read_backlog(client, settings.subscription_id, Quarantine(second, **settings.scope))),
         )
         loss: dict[str, Any] | str = {}
         if not isinstance(database, str) and not isinstance(backlog, str):
@@ -116,15 +120,18 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
             if state in backlog.capped:
                 found[f"{name}_capped"] = True
         found["behind_s"] = round(backlog.behind_s, 1)
-        backlog = backlog._replace(behind_s=0)  # scripts set their own limit; the exit code does not depend on it
+        found["failing"] = max(backlog.failing.total(), found.get("quarantined") or 0)
+        found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
+        if backlog.uncounted:
+            found["failing_uncounted"] = backlog.uncounted
     wrong = problems(
         checks,
         database if isinstance(database, str) else None,
         backlog,
-        Tally(),
         settings.subscription_id,
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
+        storing=found.pop(STORING, False),
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
@@ -181,7 +188,7 @@ def _get(http: Address, path: str) -> bytes:
         connection.close()
 
 
-async def _database(lane: Lane, settings: ConsumeSettings) -> dict[str, Any] | str:
+async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) -> dict[str, Any] | str:
     look = Look(lane, **settings.scope, budget_s=ANSWER_S)
     tables = await look.tables()
     found: dict[str, Any] = {}
@@ -189,8 +196,12 @@ async def _database(lane: Lane, settings: ConsumeSettings) -> dict[str, Any] | s
         if table not in tables.sizes:
             return f"there is no table {table}; run `receiver init`"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
-    unusable = await lane.read(look_at_quarantine, budget_s=ANSWER_S)
-    found["quarantined"] = None if unusable else await Quarantine(lane, **settings.scope).count_open()
+    found["quarantined"] = None
+    if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
+        waiting = await Quarantine(lane, **settings.scope).open_ids()
+        with suppress(OrbitError):  # the question for the backlog reports it
+            waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
+        found["quarantined"] = len(waiting)
     try:
         oldest, newest = await look.times()
         if tables.searchable:
@@ -199,6 +210,7 @@ async def _database(lane: Lane, settings: ConsumeSettings) -> dict[str, Any] | s
         return found | {"note": str(error)}
     if oldest is not None and newest is not None:
         found |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
+        found[STORING] = (tables.now - newest).total_seconds() < STORING_S
     return found
 
 

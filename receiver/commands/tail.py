@@ -67,7 +67,7 @@ def tail(lines: int, *, as_json: bool) -> None:
     out = Printer(as_json, one_by_one=True)
 
     async def follow() -> None:
-        async with looking(settings) as look:
+        async with looking(settings) as (look, _):
             source = Tail(look)
             away = False
             while not reader_left():

@@ -6,14 +6,14 @@ import time
 from typing import TYPE_CHECKING
 
 import click
-from msgspec import UNSET, Struct, UnsetType
 
 from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
-from orbit.terminal.lines import line, members
+from orbit.terminal.lines import line, word
 from orbit.terminal.printer import json_option
+from receiver.commands.looking import discards_of_orbit
 from receiver.commands.progress import clear_line, progress
 from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
 from receiver.consume.run import find_subscription
@@ -30,19 +30,6 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from receiver.repair.verify.rules import Refused
     from receiver.settings import ConsumeSettings
-
-
-class Finding(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One line of the output."""
-
-    problem: str
-    task_id: str | UnsetType = UNSET
-    key: str | UnsetType = UNSET
-    event_id: str | UnsetType = UNSET
-    delivery_id: str | UnsetType = UNSET
-    detail: str
-    consumer_name: str
-    queue_id: str
 
 
 @click.command("verify", epilog=examples("receiver verify", "receiver verify --platform --json"))
@@ -87,7 +74,9 @@ async def _verify(dsn: DSN, settings: ConsumeSettings | None, *, as_json: bool) 
 async def _everything(reader: Reader, settings: ConsumeSettings | None) -> AsyncIterator[tuple[Scope, list[Fault]]]:
     for scope in await reader.scopes():
         # They come first, because they say that a stored event may be wrong, and not its view.
-        yield scope, [_refused(one) for one in await reader.refused(scope)]
+        refused = await reader.refused(scope)
+        discarded = await discards_of_orbit([one.delivery_id for one in refused])
+        yield scope, [_refused(one) for one in refused if one.delivery_id not in discarded]
         async for faults in examine(reader, scope):
             yield scope, faults
     if settings is not None:
@@ -112,13 +101,6 @@ def _refused(one: Refused) -> Fault:
 
 
 def _line(scope: Scope, fault: Fault, *, as_json: bool) -> str:
-    finding = Finding(
-        problem=fault.problem,
-        task_id=fault.task_id or UNSET,
-        key=fault.key or UNSET,
-        event_id=fault.event_id or UNSET,
-        delivery_id=fault.delivery_id or UNSET,
-        detail=fault.detail,
-        **scope._asdict(),
-    )
-    return line(members(finding), as_json=as_json)
+    names = ("problem", "task_id", "key", "event_id", "delivery_id", "detail")
+    said = {name: getattr(fault, name) for name in names} | scope._asdict()
+    return line({name: word(value) for name, value in said.items() if value}, as_json=as_json)

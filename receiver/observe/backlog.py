@@ -1,19 +1,24 @@
-"""What Orbit still has for this receiver: deliveries that wait, and those that it has given up."""
+"""What Orbit still has for this receiver: deliveries that wait, those that have failed, and those given up."""
 
 from __future__ import annotations
 
+import asyncio
+from collections import Counter
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
+from orbit.mysql.errors import DatabaseError
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import DeliveryState
+from orbit.sdk import DeliveryState, HTTPError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Collection
 
-    from orbit.sdk import DeliveryRecord, OrbitClient
+    from orbit.sdk import DeliveryRecord, Failures, OrbitClient
+    from receiver.quarantine.rows import Quarantine
 
 PAGE: Final = 200
 """At most this many deliveries are read at a time."""
@@ -21,58 +26,121 @@ PAGE: Final = 200
 AGAIN: Final = 3
 """From this attempt on, it is no coincidence that an event is not acknowledged."""
 
+DISCARDED: Final = "discarded"
+"""The cause of a delivery whose event a person has discarded in the quarantine, but not yet in Orbit."""
+
+DISCARDS_S: Final = 1.0
+_WAITING: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
+
 
 class Backlog(NamedTuple):
     """The state of a subscription.
 
-    `behind_s` is the age of the oldest delivery that is not acknowledged. `again` has the events that were sent at
-    least AGAIN times. `capped` has the states with more deliveries than were counted.
+    `behind_s` is the age of the oldest delivery that is not acknowledged, and `overdue_s` the longest time that one has
+    waited for a receiver. `again` has the events that were sent at least AGAIN times without a cause. `capped` has the
+    states with more deliveries than were counted.
+
+    `failing` counts the failed deliveries by cause, and `given_up` the EXPIRED ones among them. Those that expired
+    without a cause are under None. `uncounted` says why there can be more.
     """
 
     enabled: bool
     window: int
     deliveries: dict[DeliveryState, int]
     behind_s: float
+    overdue_s: float
     again: list[str]
+    failing: Counter[str | None]
+    given_up: Counter[str | None]
+    uncounted: str | None = None
     capped: tuple[DeliveryState, ...] = ()
 
     @property
-    def expired(self) -> int:
-        """The number of deliveries without any attempts left."""
-        return self.deliveries[DeliveryState.EXPIRED]
+    def stopped(self) -> bool:
+        """Whether deliveries without any attempts left take all places in the window."""
+        return self.deliveries[DeliveryState.EXPIRED] >= self.window
 
     @property
     def waiting(self) -> int:
         """The number of deliveries that will still be sent, or are being stored."""
-        return self.deliveries[DeliveryState.PENDING] + self.deliveries[DeliveryState.LEASED]
+        return sum(self.deliveries[state] for state in _WAITING)
 
 
-async def read_backlog(client: OrbitClient, subscription_id: str) -> Backlog:
-    """Ask Orbit. Raises OrbitError. Safe to cancel."""
+async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> Backlog:
+    """Ask Orbit, and the quarantine for its discards if it answers. Raises OrbitError. Safe to cancel."""
     subscription = await client.get_subscription(subscription_id)
-    first = {
-        state: await client.list_deliveries(subscription_id, state=state, limit=PAGE)
-        for state in (DeliveryState.PENDING, DeliveryState.LEASED)
-    }
-    pages = {state: page.deliveries for state, page in first.items()}
-    pages[DeliveryState.EXPIRED] = await expired_deliveries(client, subscription_id)
-    waiting = [*pages[DeliveryState.PENDING], *pages[DeliveryState.LEASED]]
+    first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE) for state in _WAITING}
+    waiting = [one for page in first.values() for one in page.deliveries]
+    expired = await deliveries_in(client, subscription_id, DeliveryState.EXPIRED)
+    failures = await failures_of(client, subscription_id)
+    discarded: set[str] = set()
+    with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
+        async with asyncio.timeout(DISCARDS_S):
+            discarded = await quarantine.discarded_among([one.event_id for one in (*waiting, *expired) if one.epoch])
+    given_up = Counter(cause_of(one, discarded) for one in expired)
+    failing = given_up + Counter({group.cause: group.waiting for group in failures.causes} if failures else {})
+    for one in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
+        if one.event_id in discarded:
+            failing.subtract([one.cause] if one.cause else [])
+            failing[DISCARDED] += 1
+    uncounted = "Orbit has stopped counting" if failures and failures.capped else None
     return Backlog(
         enabled=subscription.enabled,
         window=subscription.window,
-        deliveries={state: len(page) for state, page in pages.items()},
+        deliveries={state: len(page.deliveries) for state, page in first.items()}
+        | {DeliveryState.EXPIRED: len(expired)},
         behind_s=max((_age_s(one.created_at) for one in waiting), default=0.0),
-        again=[one.event_id for one in waiting if one.attempts >= AGAIN],
+        overdue_s=max(map(_overdue_s, waiting), default=0.0),
+        again=[one.event_id for one in waiting if one.attempts >= AGAIN and not cause_of(one, discarded)],
+        failing=+failing,
+        given_up=given_up,
+        uncounted=uncounted if failures else "Orbit's node is too old to count failing results",
         capped=tuple(state for state, page in first.items() if page.next is not UNSET),
     )
 
 
-async def expired_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
-    """Return all that Orbit has given up, oldest first. Raises OrbitError. Safe to cancel.
+def cause_of(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None:
+    """Return why a delivery is not acknowledged. `discarded` are events that the quarantine has as discarded."""
+    return DISCARDED if delivery.event_id in discarded else delivery.cause or None
 
-    Each keeps a place in the window, which bounds their number. One page cannot tell whether they fill it.
-    """
-    return [one async for page in delivery_pages(client, subscription_id, DeliveryState.EXPIRED) for one in page]
+
+async def failures_of(client: OrbitClient, subscription_id: str) -> Failures | None:
+    """Count the failed deliveries, or return None if the node is too old. Raises OrbitError. Safe to cancel."""
+    try:
+        return await client.list_failures(subscription_id)
+    except HTTPError as error:
+        if error.status not in {404, 405}:
+            raise
+        return None
+
+
+async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
+    """Return all that were sent, and are neither acknowledged nor discarded. Raises OrbitError. Safe to cancel."""
+    found: dict[str, DeliveryRecord] = {}
+    # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
+    for state in (*_WAITING, DeliveryState.PENDING, DeliveryState.EXPIRED):
+        async for page in delivery_pages(client, subscription_id, state):
+            tried = {one.delivery_id: one for one in page if one.epoch or state is DeliveryState.EXPIRED}
+            if not tried:  # Orbit sends the oldest first, so the rest is the backlog, which can be long
+                break
+            found |= tried
+    return list(found.values())
+
+
+async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
+    """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
+    discarded = await deliveries_in(client, subscription_id, DeliveryState.DISCARDED) if among else []
+    return {one.delivery_id for one in discarded}.intersection(among)
+
+
+async def follow_discards(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> None:
+    """Mark the rows whose deliveries were discarded in Orbit, for all who ask only the table. Safe to cancel."""
+    await quarantine.discard(*await discarded_in_orbit(client, subscription_id, await quarantine.open_ids()))
+
+
+async def deliveries_in(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
+    """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
+    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
 
 
 async def delivery_pages(
@@ -86,6 +154,13 @@ async def delivery_pages(
         if page.next is UNSET:
             return
         after = page.next
+
+
+def _overdue_s(delivery: DeliveryRecord) -> float:
+    """After a failure, a delivery is meant to wait. It only waits for a receiver from when it is PENDING again."""
+    if delivery.cause is UNSET:
+        return _age_s(delivery.created_at)
+    return _age_s(delivery.updated_at) if delivery.state is DeliveryState.PENDING else 0.0
 
 
 def _age_s(time: str) -> float:

@@ -1,14 +1,17 @@
-"""Find stored events by their producer's key, and read what they are about."""
+"""Find the stored and the failed results of a task or a key, and read what they are about."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.look import TooLarge
+from receiver.observe.backlog import failures_of, tried_deliveries
+from receiver.repair.loss.frozen import frozen
 
 if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
@@ -23,6 +26,16 @@ class NoKeyIndex(TooLarge):
             f"the inbox is too large to search it by key, and Orbit could not be asked ({self.args[0]});"
             f" create an index: {KEY_INDEX}"
         )
+
+
+class FailedResult(NamedTuple):
+    """A result that was delivered and is not stored."""
+
+    delivery_id: str
+    task_id: str | None
+    key: str | None
+    handler: str | None
+    cause: str
 
 
 class Told(msgspec.Struct):
@@ -68,3 +81,25 @@ async def by_key(look: Look, client: OrbitClient, key: str) -> list[StoredEvent]
             raise NoKeyIndex(error) from None
     views = [await look.view(task.task_id) for task in page.tasks]
     return await look.events([view.last_event_id for view in views if view is not None])
+
+
+async def failed_in_orbit(
+    client: OrbitClient, subscription_id: str, task_id: str | None, key: str | None
+) -> list[FailedResult]:
+    """Find the failed results of a task, or else of a key, which needs tasks:read. Raises OrbitError. Safe to cancel.
+
+    Orbit knows all of them, while the quarantine only has the first thousand.
+    """
+    if not (failures := await failures_of(client, subscription_id)) or not failures.causes:
+        return []
+    unfinished: set[str] = set()
+    for task in [task_id] if task_id else [one.task_id for one in (await client.find_tasks(key or "")).tasks]:
+        for source in (ReplaySource.SUBSCRIBED, ReplaySource.ACKNOWLEDGED):  # the second list is a part of the first
+            page = await client.list_replay(subscription_id, source=source, task_id=task)
+            unfinished ^= {one.event_id for one in page.entries}
+    tried = {one.event_id: one for one in await tried_deliveries(client, subscription_id)} if unfinished else {}
+    return [
+        FailedResult(tried[event.event_id].delivery_id, event.task_id, event.key, event.handler, cause)
+        async for event in frozen(client, subscription_id, sorted(unfinished & tried.keys()))
+        if (cause := tried[event.event_id].cause)
+    ]

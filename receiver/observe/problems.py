@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
-from receiver.observe.backlog import AGAIN
+from receiver.inbox.outcome import Outcome
+from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from receiver.observe.backlog import Backlog
-    from receiver.observe.tally import Tally
 
+STORING_S: Final = 60.0
+"""A receiver that has stored an event within this time is at work."""
 DOUBT_S: Final = 60.0
 BEHIND_S: Final = 300.0
 """A page judges one moment, so its limits differ from those of the alerts, which watch for minutes."""
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
-_SENT_AGAIN: Final = "Such an event is not stored, and Orbit sends it again until its attempts are used up."
+_EVERY: Final = "Your handler fails for every event"
+_STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
 
 NO_QUARANTINE: Final = Problem(
     source="database",
@@ -33,26 +38,46 @@ def problems(
     checks: Mapping[str, str | None],
     database: str | None,
     backlog: Backlog | str,
-    tally: Tally,
     subscription_id: str,
     *,
     quarantined: int | None = None,
-    only_failed: bool = False,
     missing: int | None = None,
+    doubt_s: float = 0.0,
+    storing: bool = False,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
-    events wait in the quarantine, or None if there is none. With `only_failed`, they are there because of the handler.
+    events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
+    event was stored a moment ago.
     """
-    failed = len(tally.failed)
-    refused = len(tally.refused) - failed if quarantined is None else quarantined
-    if only_failed and quarantined:
-        failed, refused = max(failed, quarantined), 0
-    found = [
-        *_now(checks, database),
-        *_events(tally, failed, refused, kept=quarantined is not None, every=checks.get("handler") is not None),
-    ]
+    found = list(_now(checks, database))
+    failing = {} if isinstance(backlog, str) else backlog.failing
+    every = checks.get("handler")
+    if every and not any(map(_of_handler, failing)):
+        found.append(
+            Problem(
+                source="receiver: handler",
+                title=_EVERY,
+                advice=f"{_sentence(every)} {_REPAIR} Until then Orbit keeps the events.",
+                section="ReceiverRefusesEvents",
+                urgent=True,
+                link="#refused",
+            )
+        )
+    # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
+    refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
+    if refused > 0 and not every:
+        found.append(_quarantined(refused, None if isinstance(backlog, str) else backlog.uncounted))
+    if doubt_s > DOUBT_S:
+        found.append(
+            Problem(
+                title=f"For {span(doubt_s)}, it is not known whether an event is stored",
+                advice="A COMMIT got no answer, and the event has not come again since. Do not change any rows: the"
+                " next delivery finds out.",
+                section="ReceiverCommitsUnconfirmed",
+            )
+        )
     if missing:
         found.append(
             Problem(
@@ -75,7 +100,9 @@ def problems(
                 )
             )
     else:
-        found += _waiting(backlog, subscription_id, quarantined or failed + refused)
+        explained = bool(database) or any(checks.values()) or backlog.stopped
+        found += (_failing(backlog, cause, every=bool(every)) for cause, _ in backlog.failing.most_common())
+        found += _waiting(backlog, subscription_id, max(refused, 0), explained=explained, storing=storing)
     return sorted(found, key=lambda one: not one.urgent)
 
 
@@ -99,16 +126,6 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             section="ReceiverCannotStore",
             urgent=True,
         )
-    if "handler" in failed:
-        yield Problem(
-            source="receiver: handler",
-            title="Your handler fails for every event",
-            advice=f"{_sentence(failed['handler'])} {_REPAIR} Until then Orbit keeps the events, and their"
-            " attempts are saved.",
-            section="ReceiverRefusesEvents",
-            urgent=True,
-            link="#refused",
-        )
     if "orbit" in failed:
         yield Problem(
             source="receiver: orbit",
@@ -126,53 +143,56 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
         )
 
 
-def _events(tally: Tally, failed: int, refused: int, *, kept: bool, every: bool) -> Iterator[Problem]:
-    """Yield what is wrong with single events. With `every`, it is already said that the handler fails."""
-    if failed and not every:
-        yield Problem(
-            title="Your handler fails for an event" if failed == 1 else f"Your handler fails for {failed} events",
-            advice=f"{_SENT_AGAIN} The list has the line. {_REPAIR}",
-            section="ReceiverRefusesEvents",
-            urgent=True,
-            link="#refused",
-        )
-    if refused and kept:
-        yield Problem(
-            source="database",
-            title="A refused event waits for a person"
-            if refused == 1
-            else f"{refused:,} refused events wait for a person",
-            advice="Such an event conflicts with a stored one, is not valid, or makes your handler fail. Decide"
-            " what to do with it. The list has the reason:",
-            command="receiver quarantine list",
-            section="ReceiverQuarantineOpen",
-            urgent=True,
-            link="#refused",
-        )
-    elif refused:
-        yield Problem(
-            title="An event was refused" if refused == 1 else f"{refused} events were refused",
-            advice=f"{_SENT_AGAIN} Remove the reason, which is in the list.",
-            section="ReceiverRefusesEvents",
-            urgent=True,
-            link="#refused",
-        )
-    if tally.oldest_doubt_s > DOUBT_S:
-        yield Problem(
-            title=f"For {span(tally.oldest_doubt_s)}, it is not known whether an event is stored",
-            advice="A COMMIT got no answer, and the event has not come again since. Do not change any rows: the next"
-            " delivery finds out.",
-            section="ReceiverCommitsUnconfirmed",
-        )
+def _quarantined(count: int, uncounted: str | None) -> Problem:
+    more = "" if uncounted is None else f" {uncounted}, and the quarantine keeps at most {MOST:,}: there can be more."
+    return Problem(
+        source="database",
+        title="A refused event waits for a person" if count == 1 else f"{count:,} refused events wait for a person",
+        advice=f"Such an event conflicts with a stored one, is not valid, or makes your handler fail.{more} Decide what"
+        " to do with it. The list has the reason:",
+        command="receiver quarantine list",
+        section="ReceiverQuarantineOpen",
+        urgent=True,
+        link="#refused",
+    )
 
 
-def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[Problem]:
-    if refused >= backlog.window > backlog.expired:
-        yield Problem(
-            source="Orbit",
-            title=f"Refused events can fill the subscription's window of {backlog.window}",
-            advice="Then no other events are sent until some of them are stored.",
-        )
+def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
+    """Describe the deliveries of one cause. With `every`, the handler fails for all events."""
+    count, expired = backlog.failing[cause], backlog.given_up[cause]
+    results = "1 result" if count == 1 else f"{count:,} results"
+    command = "receiver quarantine redeliver" + ("" if cause is None else f" --cause {shlex.quote(cause)}")
+    if cause == DISCARDED:
+        title, todo = f"Orbit still has {results} that a person has discarded", "Finish the discard:"
+        command = f"receiver quarantine discard --cause {DISCARDED}"
+    elif cause is None:
+        title, todo = f"Orbit has given up {results}", "Remove the reason, which is in the receiver's log. Then run:"
+    else:
+        title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
+        repair = _REPAIR if _of_handler(cause) else "Remove the cause; `receiver quarantine list` has the details."
+        todo = f"{f'{_EVERY}. ' if every and _of_handler(cause) else ''}{repair} To have them sent again at once, run:"
+    stopped = _STOPPED if expired and backlog.stopped else ""
+    manage = "a credential with the permission events:manage"
+    needs = f"Expired, with no attempts left: {expired:,}; for these, the command needs {manage}. " if expired else ""
+    return Problem(
+        source="Orbit",
+        title=title,
+        advice=stopped + (f"This needs {manage}. " if cause == DISCARDED else needs) + todo,
+        command=command,
+        section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
+        urgent=cause != DISCARDED or bool(stopped),
+        link=None if cause in {None, DISCARDED} else "#refused",
+    )
+
+
+def _of_handler(cause: str | None) -> bool:
+    return cause is not None and cause.startswith(Outcome.HANDLER_FAILED)
+
+
+def _waiting(
+    backlog: Backlog, subscription_id: str, refused: int, *, explained: bool, storing: bool
+) -> Iterator[Problem]:
+    """Yield why other events wait. With `explained`, another problem already says why none is stored."""
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",
@@ -180,19 +200,6 @@ def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[P
             if len(backlog.again) == 1
             else f"{len(backlog.again)} events were sent at least {AGAIN} times and are not acknowledged",
             advice=f"The receiver's log has the reasons, for example for event {backlog.again[0]}.",
-        )
-    if expired := backlog.expired:
-        full = expired >= backlog.window
-        yield Problem(
-            source="Orbit",
-            title="Orbit has given up an event" if expired == 1 else f"Orbit has given up {expired} events",
-            advice="Such an event was not stored in any of its attempts."
-            + (" No other events are sent, because expired deliveries take all places." if full else "")
-            + " Remove the reason, then grant new attempts. This needs a credential with the permission"
-            " events:manage:",
-            command=f"orbit sub grant-expired {subscription_id} --attempts 5",
-            section="OrbitDeliveriesExpired",
-            urgent=True,
         )
     if not backlog.enabled:
         yield Problem(
@@ -202,13 +209,16 @@ def _waiting(backlog: Backlog, subscription_id: str, refused: int) -> Iterator[P
             command=f"orbit sub resume {subscription_id}",
             section="OrbitDeliveriesWait",
         )
-    elif backlog.behind_s > BEHIND_S:
+    elif backlog.overdue_s > BEHIND_S and not explained:
         yield Problem(
             source="Orbit",
-            title=f"The oldest waiting event is {span(backlog.behind_s)} old",
-            advice="If the receiver stores events all the time, it is too slow. Start another one with the same"
-            " settings.",
-            section="ReceiverBehind",
+            title=f"The oldest waiting event is {span(backlog.overdue_s)} old",
+            advice="Events are stored, but too slowly. Start another receiver with the same settings. If only a few"
+            " events wait, look for a long transaction that locks their rows."
+            if storing
+            else "No receiver seems to store events. Start one if none runs, and restart one that hangs. If one runs"
+            " and answers, look for a long transaction that locks the rows of these events.",
+            section="ReceiverBehind" if storing else "OrbitDeliveriesWait",
         )
 
 

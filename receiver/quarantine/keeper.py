@@ -7,6 +7,7 @@ this is logged, and the event has its next chance when it is delivered again.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -29,6 +30,9 @@ WAITING_LENGTH: Final = 16 * 1024 * 1024
 LAST_S: Final = 0.5
 """At the end, so much time is left for events that still wait."""
 
+QUIET_S: Final = 10.0
+"""Thousands of events can fail together. So a full table is left alone for this time, and a warning is not repeated."""
+
 Keep: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
 """The type of `Keeper.keep`."""
 
@@ -42,6 +46,8 @@ class Keeper:
         self._quarantine = quarantine
         self._waiting: asyncio.Queue[Refused] = asyncio.Queue(WAITING)
         self._length = 0
+        self._full_until = 0.0
+        self._quiet_until: dict[str, float] = {}
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
@@ -81,8 +87,14 @@ class Keeper:
             refused = await self._waiting.get()
             self._length -= len(refused.text)
             try:
-                await self._quarantine.keep(refused)
-            except (DatabaseError, QuarantineFull) as error:
+                if time.monotonic() < self._full_until:
+                    self._fail(refused, str(QuarantineFull()))
+                else:
+                    await self._quarantine.keep(refused)
+            except QuarantineFull as error:
+                self._full_until = time.monotonic() + QUIET_S
+                self._fail(refused, str(error))
+            except DatabaseError as error:
                 self._fail(refused, str(error))
             except Exception as error:  # noqa: BLE001 - a defect here must not end the keeper, and no caller waits for it
                 self._fail(refused, f"unexpected {type(error).__name__}")
@@ -91,6 +103,7 @@ class Keeper:
 
     def _fail(self, refused: Refused, reason: str) -> None:
         self.failed += 1
-        _log.warning(
-            "refused event not kept", delivery_id=refused.delivery_id, event_id=refused.event_id, reason=reason
-        )
+        if (now := time.monotonic()) >= self._quiet_until.get(reason, 0.0):
+            self._quiet_until[reason] = now + QUIET_S
+            names = {name: getattr(refused, name) for name in ("delivery_id", "event_id", "key", "handler")}
+            _log.warning("refused event not kept", **names, reason=reason, not_kept_since_start=self.failed)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_id
+from orbit.protocol.json.values import parse_id, parse_key
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ KEPT: Final = frozenset({Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outco
 """The outcomes after which an event is kept."""
 
 DETAIL_LENGTH: Final = 500
+_NAMES: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,16 +39,18 @@ class Refused:
     event_id: str | None
     task_id: str | None
     recorded_sha256: str | None = None
+    key: str | None = None
+    handler: str | None = None
 
     @classmethod
     def of(cls, delivery_id: str, event: Event | str, reason: Outcome, error: Exception) -> Self:
         """Describe an event, or the canonical text of one that is not valid."""
         if isinstance(event, str):
-            members = msgspec.json.decode(event, type=dict[str, msgspec.Raw])
             text, sha256 = event, hashlib.sha256(event.encode()).hexdigest()
-            event_id, task_id = _id(members, "event_id"), _id(members, "task_id")
+            event_id, task_id, key, handler = names_in(text)
         else:
-            text, sha256, event_id, task_id = event.text, event.sha256, event.event_id, event.task_id
+            text, sha256 = event.text, event.sha256
+            event_id, task_id, key, handler = event.event_id, event.task_id, event.key, event.handler
         return cls(
             delivery_id=delivery_id,
             reason=reason,
@@ -56,6 +60,8 @@ class Refused:
             event_id=event_id,
             task_id=task_id,
             recorded_sha256=error.recorded_sha256 if isinstance(error, EventConflict) else None,
+            key=key,
+            handler=handler,
         )
 
 
@@ -68,17 +74,20 @@ def explain(error: Exception) -> str:
 
 def different(one: str, other: str) -> list[str]:
     """Return the names of the members in which two events differ."""
-    first, second = (msgspec.json.decode(text, type=dict[str, msgspec.Raw]) for text in (one, other))
-    return sorted(name for name in first.keys() | second.keys() if _bytes(first, name) != _bytes(second, name))
+    first, second = _members(one), _members(other)
+    return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
 
 
-def _bytes(members: dict[str, msgspec.Raw], name: str) -> bytes | None:
-    return bytes(members[name]) if name in members else None
+def names_in(text: str) -> list[str | None]:
+    """Return the event's id, the task's id, the key and the handler of any text. None stands for an invalid one."""
+    found: dict[str, str | None] = dict.fromkeys(_NAMES)
+    with suppress(msgspec.DecodeError):
+        for name, raw in _members(text).items():
+            with suppress(InvalidValue, msgspec.DecodeError):
+                if name in _NAMES:
+                    found[name] = _NAMES[name](msgspec.json.decode(raw), name)
+    return list(found.values())
 
 
-def _id(members: dict[str, msgspec.Raw], name: str) -> str | None:
-    try:
-        value: Any = msgspec.json.decode(members[name]) if name in members else None
-        return parse_id(value, name)
-    except InvalidValue:
-        return None
+def _members(text: str) -> dict[str, msgspec.Raw]:
+    return msgspec.json.decode(text, type=dict[str, msgspec.Raw])

@@ -2,7 +2,7 @@
 
 An event counts as stored when the inbox has it with the same digest. So nothing has to be marked after it has arrived
 again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
-event that is stored or discarded.
+event that is stored. The row of a discarded event is the record of that decision, so it stays and does not count.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -11,10 +11,13 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from orbit.mysql.statement import Statement
 from receiver.inbox import view_sql
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
+from receiver.quarantine.refusal import names_in
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -38,18 +41,23 @@ _IS_STORED: Final = (
 )
 _WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
+# Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
+_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), ',"labels":', 1), ',"occurred_at":', 1)"""
 _COLUMNS: Final = (
-    f"q.delivery_id, {_STATE}, q.reason, q.event_id, q.task_id, q.times_seen, q.first_seen_at, q.last_seen_at,"
-    " q.event_sha256, q.recorded_event_id, q.recorded_sha256, q.detail"
+    f"q.delivery_id, q.reason, {_STATE}, q.times_seen, q.last_seen_at, q.event_id, q.task_id, q.detail,"
+    f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
 )
+_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
 _AGAIN: Final = sql(
     "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6)"
     f" {_ONE} AND event_sha256 = $event_sha256"
 )
-_COUNT: Final = sql(f"SELECT COUNT(*) {_MINE}")
-_FINISHED: Final = sql(f"SELECT delivery_id {_MINE} AND {_STATE} <> 'open' ORDER BY last_seen_at LIMIT 1")
+_COUNT: Final = sql(f"SELECT COUNT(*) {_MINE} AND discarded_at IS NULL")
+_FINISHED: Final = sql(
+    f"SELECT delivery_id {_MINE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
+)
 _REUSE: Final = sql(
     f"UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0, first_seen_at = UTC_TIMESTAMP(6) {_ONE}"
 )
@@ -61,20 +69,29 @@ _ADD: Final = Statement(
     f"INSERT INTO receiver_quarantine ({', '.join((*_KEY, *_VALUES))}, times_seen, first_seen_at, last_seen_at)"
     f" VALUES ({', '.join(['%s'] * len((*_KEY, *_VALUES)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUES)},"
-    " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, discarded_at = NULL",
+    " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at",
     (*_KEY, *_VALUES),
 )
-_LIST: Final = sql(f"SELECT {_COLUMNS} {_MINE} ORDER BY last_seen_at DESC, delivery_id LIMIT 2000")
-_WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} ORDER BY last_seen_at DESC, delivery_id LIMIT $most")
+_LIST: Final = sql(f"SELECT {_COLUMNS} {_MINE} {_FIRST}")
+_WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} {_FIRST}")
+_ABOUT: Final = sql(
+    f"SELECT {_COLUMNS} {_MINE} AND NOT {_IS_STORED}"
+    f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_HEAD})) {_FIRST}"
+)
 _READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
-_OPEN: Final = sql(f"SELECT COUNT(*) {_WAITS}")
-_DISCARD: Final = sql(f"UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6)) {_ONE}")
+_DISCARD: Final = sql(
+    "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
+    " WHERE $scope AND delivery_id IN ($ids)"
+)
+_STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
 _ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
 OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_WAITS} ORDER BY delivery_id")
 """Find the ids of all events that wait for a person. There are about `MOST` at most."""
 _DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
-_DISCARDED_AMONG: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL AND event_id IN ($ids)")
+_DISCARDED_AMONG: Final = sql(
+    f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL AND event_id IN ($ids) AND NOT {_IS_STORED}"
+)
 FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
 
 
@@ -97,20 +114,22 @@ class State(StrEnum):
 
 
 class Entry(NamedTuple):
-    """A row without the event. `recorded_event_id` and `recorded_sha256` are those of the stored event."""
+    """A row without the event, in the order in which it is printed. Names with `recorded` are of the stored event."""
 
     delivery_id: str
-    state: State
     reason: Outcome
+    state: State
+    times_seen: int
+    last_seen_at: datetime
     event_id: str | None
     task_id: str | None
-    times_seen: int
+    detail: str
     first_seen_at: datetime
-    last_seen_at: datetime
     event_sha256: str
     recorded_event_id: str | None
     recorded_sha256: str | None
-    detail: str
+    key: str | None
+    handler: str | None
 
 
 class Quarantine:
@@ -124,7 +143,7 @@ class Quarantine:
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._fetch = Rows(lane, self._scope, CALL_S).fetch
 
-    async def keep(self, refused: Refused, *, budget_s: float = CALL_S) -> None:
+    async def keep(self, refused: Refused, *, even_if_full: bool = False, budget_s: float = CALL_S) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
@@ -142,8 +161,8 @@ class Quarantine:
             }
             if (await tx.execute(_AGAIN, {**key, **said})).rowcount:
                 return
-            ((count,),) = await tx.fetch(_COUNT, self._scope)
-            if count >= MOST and await tx.fetch_one(_READ, key) is None:
+            full = not even_if_full and (await tx.fetch(_COUNT, self._scope))[0][0] >= MOST
+            if full and await tx.fetch_one(_READ, key) is None:
                 finished = await tx.fetch_one(_FINISHED, self._scope)
                 if finished is None:
                     raise QuarantineFull
@@ -154,20 +173,26 @@ class Quarantine:
         await self._lane.run(work, budget_s=budget_s)
 
     async def entries(self) -> list[Entry]:
-        """Return all entries, the last seen first."""
-        return [_entry(row) for row in await self._fetch(_LIST)]
+        """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
+        return [_entry(row) for row in await self._fetch(_LIST, most=2 * MOST)]
 
     async def waiting(self, most: int) -> list[Entry]:
         """Return the entries that wait for a person, the last seen first."""
         return [_entry(row) for row in await self._fetch(_WAITING, most=most)]
+
+    async def about(self, an_id: str | None, key: str | None) -> list[Entry]:
+        """Return the entries with an id or a key whose events are not stored. Without the table, there are none."""
+        member = f'"key":{msgspec.json.encode(key or "").decode()}'
+        rows = await if_migrated(self._fetch(_ABOUT, id=an_id or "", member=member, most=20))
+        return [_entry(row) for row in rows or ()]
 
     async def discarded(self) -> set[str]:
         """Return the ids of the events that a person has discarded. Without the table, there are none."""
         return {event_id for (event_id,) in await if_migrated(self._fetch(_DISCARDED)) or ()}
 
     async def discarded_among(self, event_ids: Collection[str]) -> set[str]:
-        """Return those of the events that a person has discarded. Without the table, there are none."""
-        rows = await if_migrated(self._fetch(_DISCARDED_AMONG, ids=list(event_ids))) if event_ids else None
+        """Return those of the events that are discarded and not stored. Without the table, there are none."""
+        rows = await if_migrated(self._fetch(_DISCARDED_AMONG, ids=list(event_ids)))
         return {event_id for (event_id,) in rows or ()}
 
     async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
@@ -175,14 +200,21 @@ class Quarantine:
         rows = await self._fetch(_READ, delivery_id=delivery_id)
         return (_entry(rows[0][:-1]), rows[0][-1]) if rows else None
 
+    async def states(self, delivery_ids: Collection[str]) -> dict[str, State]:
+        """Return the states of those deliveries that have an entry."""
+        return {one: State(state) for one, state in await self._fetch(_STATES, ids=list(delivery_ids))}
+
+    async def open_ids(self, *, budget_s: float = CALL_S) -> set[str]:
+        """Return the deliveries whose events wait for a person."""
+        return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(OPEN_IDS, self._scope), budget_s=budget_s)}
+
     async def count_open(self, *, budget_s: float = CALL_S) -> int:
         """Return how many events wait for a person."""
-        ((count,),) = await self._lane.read(lambda tx: tx.fetch(_OPEN, self._scope), budget_s=budget_s)
-        return int(count)
+        return len(await self.open_ids(budget_s=budget_s))
 
-    async def discard(self, delivery_id: str) -> bool:
-        """Mark an event as not needed. Return whether there is one."""
-        return await self._change(_DISCARD, delivery_id=delivery_id)
+    async def discard(self, *delivery_ids: str) -> bool:
+        """Mark events as not needed. Return whether there is one."""
+        return bool(delivery_ids) and await self._change(_DISCARD, ids=list(delivery_ids))
 
     async def accept(self, delivery_id: str, sha256: str) -> bool:
         """Record the digest with which the inbox has the event. Return whether there is an entry.
@@ -191,11 +223,12 @@ class Quarantine:
         """
         return await self._change(_ACCEPTED, delivery_id=delivery_id, event_sha256=sha256)
 
-    async def _change(self, statement: Statement, **given: str) -> bool:
+    async def _change(self, statement: Statement, **given: str | list[str]) -> bool:
         done = await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
         return done.rowcount > 0
 
 
 def _entry(row: tuple[Any, ...]) -> Entry:
-    entry = Entry(*row)
+    *_, key, handler = names_in(row[-1] + "}")
+    entry = Entry._make((*row[:-1], key, handler))
     return entry._replace(state=State(entry.state), reason=Outcome(entry.reason))

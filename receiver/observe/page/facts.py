@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
@@ -16,6 +16,7 @@ from receiver.observe.backlog import Backlog, read_backlog
 from receiver.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable
     from datetime import datetime
 
     from orbit.sdk import OrbitClient
@@ -40,6 +41,8 @@ COUNTING_S: Final = 0.5
 RECOUNT_S: Final = 30.0
 SETTLED: Final = timedelta(minutes=1)
 """After this time, no event is added to a period: a transaction is shorter."""
+
+T = TypeVar("T")
 
 
 class Stored(NamedTuple):
@@ -89,28 +92,11 @@ class Facts:
         """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
         return await asyncio.gather(self.monitor.checks(), self._stored.get(), self._backlog.get())
 
-    async def refused(self) -> list[Entry] | None:
-        """Return the events of the quarantine as in `Stored`. None also if the database does not answer."""
-        stored = await self._stored.get()
-        return None if isinstance(stored, str) else stored.refused
-
     async def _ask_orbit(self) -> Backlog | str:
-        try:
-            async with asyncio.timeout(ANSWER_S):
-                return await read_backlog(self._client, self.settings.subscription_id)
-        except OrbitError as error:
-            return str(error)
-        except TimeoutError:
-            return f"no answer within {ANSWER_S:.0f} s"
+        return await answer_of(read_backlog(self._client, self.settings.subscription_id, self.quarantine))
 
     async def _ask_database(self) -> Stored | str:
-        try:
-            async with asyncio.timeout(ANSWER_S):
-                stored = await self._read_tables()
-        except DatabaseError as error:
-            return str(error)
-        except TimeoutError:
-            return f"no answer within {ANSWER_S:.0f} s"
+        stored = await answer_of(self._read_tables())
         if isinstance(stored, str) or not stored.tables.indexed:
             return stored
         return stored._replace(day=await self._day(stored.tables.now))
@@ -152,3 +138,14 @@ class Facts:
             batch *= 2 if clock() < half else 1
         self._counted = {begin: count for begin, count in self._counted.items() if begin >= begins[-1]}
         return Day(begins[-1], [self._counted.get(begin) for begin in reversed(begins)])
+
+
+async def answer_of(asking: Awaitable[T], within_s: float | None = None) -> T | str:
+    """Return what the database or Orbit says, or why there is no answer."""
+    try:
+        async with asyncio.timeout(within_s or ANSWER_S):
+            return await asking
+    except (DatabaseError, OrbitError) as error:
+        return str(error)
+    except TimeoutError:
+        return f"no answer within {within_s or ANSWER_S:.0f} s"

@@ -7,6 +7,7 @@ import shlex
 import time
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -20,13 +21,12 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.look import TooLarge
-from receiver.inbox.outcome import Outcome
-from receiver.observe.find import Told, by_key, last_told, told_by
-from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts
-from receiver.observe.problems import problems
+from receiver.observe.find import Told, by_key, failed_in_orbit, last_told, told_by
+from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts, answer_of
+from receiver.observe.problems import STORING_S, problems
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator
 
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address, Request
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from receiver.inbox.look import StoredEvent
     from receiver.observe.monitor import Monitor
     from receiver.observe.tally import Periods, Tally
-    from receiver.quarantine.rows import Entry
     from receiver.settings import ConsumeSettings
 
 PAGE: Final = 50
@@ -45,18 +44,6 @@ class Row(NamedTuple):
 
     stored: StoredEvent
     told: Told
-
-
-class RefusedRow(NamedTuple):
-    """A refused event in a list. `delivery_id` is its key in the quarantine, if it is there."""
-
-    at: datetime
-    outcome: Outcome
-    reason: str
-    times: int
-    event_id: str | None
-    task_id: str | None
-    delivery_id: str | None
 
 
 @asynccontextmanager
@@ -88,15 +75,16 @@ class Pages:
         facts, tally = self._facts, self._facts.monitor.tally
         checks, stored, backlog = await facts.read()
         known = None if isinstance(stored, str) else stored
+        refused = [] if known is None else known.refused or []
         wrong = problems(
             checks,
             stored if isinstance(stored, str) else None,
             backlog,
-            tally,
             facts.settings.subscription_id,
-            quarantined=None if known is None or known.refused is None else await self._count(known.refused),
+            quarantined=len(refused) if len(refused) < REFUSED else await facts.monitor.quarantined() or REFUSED,
             missing=facts.monitor.missing,
-            only_failed=known is not None and all(one.reason is Outcome.HANDLER_FAILED for one in known.refused or ()),
+            doubt_s=facts.monitor.oldest_doubt_s,
+            storing=time.time() - tally.last_stored < STORING_S,
         )
         return self._content(
             "overview.html",
@@ -113,7 +101,7 @@ class Pages:
                 if known is not None and known.day is not None
                 else _of_process("Last 24 hours, since the start", tally, tally.day, begin="24 h ago", unit="15 min"),
             ],
-            refused=_refused(tally, None if known is None else known.refused),
+            refused=refused,
             events=None if known is None or known.events is None else [_row(one) for one in known.events],
             index=INDEX,
             ids={
@@ -122,11 +110,6 @@ class Pages:
                 "Subscription": facts.settings.subscription_id,
             },
         )
-
-    async def _count(self, refused: Sequence[Entry]) -> int:
-        """Return how many events wait in the quarantine. `refused` are the first of them."""
-        count = len(refused)
-        return count if count < REFUSED else max(count, await self._facts.monitor.quarantined() or 0)
 
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
@@ -152,20 +135,22 @@ class Pages:
             wanted = as_id or key
             async with asyncio.timeout(FIND_S):
                 view, event = await look.view(wanted), await look.event(wanted)
-                refused = _refused(self._facts.monitor.tally, await self._facts.refused())
+                refused = await self._facts.quarantine.about(as_id, key)
                 about = None if view is None else await last_told(look, view)
-                if view is None and event is None and (keyed := await self._keyed(key, maybe_id=as_id is not None)):
-                    return self._content("keyed.html", key=key, events=keyed)
+                keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused))
         except TooLarge as error:
             return self._content("wrong.html", reason=str(error))
         except InvalidValue as error:
             return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
         except (DatabaseError, TimeoutError) as error:
             return self._content("wrong.html", reason=f"The database does not answer: {error}".rstrip(": "))
-        status = HTTPStatus.NOT_FOUND if view is None and event is None else HTTPStatus.OK
+        asking = partial(failed_in_orbit, self._client, self._facts.settings.subscription_id, as_id, key)
+        failed = [] if refused or event else await answer_of(asking(), FIND_S)
+        if keyed:
+            return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed)
         return self._content(
             "found.html",
-            status,
+            HTTPStatus.OK if view or event else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
             about=about,
@@ -173,14 +158,15 @@ class Pages:
             event=None if event is None else _row(event),
             body=None if event is None else body_of(event.event, event.sha256),
             text="text" in request.query,
-            refused=[one for one in refused if wanted in (one.event_id, one.task_id, one.delivery_id)],
+            refused=refused,
+            failed=failed,
         )
 
-    async def _keyed(self, key: str, *, maybe_id: bool) -> list[Row]:
+    async def _keyed(self, key: str, *, optional: bool) -> list[Row]:
         try:
             return [_row(one) for one in reversed(await by_key(self._facts.look, self._client, key))]
         except TooLarge:
-            if maybe_id:  # the quarantine may know it
+            if optional:  # it can be an id, or the quarantine knows it
                 return []
             raise
 
@@ -195,40 +181,6 @@ def position(event: StoredEvent) -> str:
 
 def _row(stored: StoredEvent) -> Row:
     return Row(stored, told_by(stored))
-
-
-def _refused(tally: Tally, quarantined: Sequence[Entry] | None) -> list[RefusedRow]:
-    """Return the refused events that wait for a person, the last ones first.
-
-    If there is a quarantine, it knows better than this process: another one may have stored or discarded them.
-    """
-    kept = {one.event_id for one in quarantined or ()}
-    rows = [
-        RefusedRow(
-            at=datetime.fromtimestamp(one.at, UTC),
-            outcome=one.outcome,
-            reason=one.reason,
-            times=one.times,
-            event_id=one.event_id,
-            task_id=one.task_id,
-            delivery_id=None,
-        )
-        for one in tally.refused.values()
-        if quarantined is None or (one.outcome is Outcome.HANDLER_FAILED and one.event_id not in kept)
-    ]
-    rows += [
-        RefusedRow(
-            at=one.last_seen_at.replace(tzinfo=UTC),
-            outcome=one.reason,
-            reason=one.detail,
-            times=one.times_seen,
-            event_id=one.event_id,
-            task_id=one.task_id,
-            delivery_id=one.delivery_id,
-        )
-        for one in quarantined or ()
-    ]
-    return sorted(rows, key=lambda one: one.at, reverse=True)
 
 
 def _of_process(title: str, tally: Tally, periods: Periods, *, begin: str, unit: str) -> Chart:

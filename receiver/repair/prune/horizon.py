@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
-from receiver.observe.backlog import delivery_pages
+from receiver.observe.backlog import deliveries_in
 from receiver.repair.prune.prune import PruneRefused
 
 if TYPE_CHECKING:
@@ -52,19 +52,14 @@ async def _of_one(client: OrbitClient, subscription_id: str) -> Horizon:
     oldest, pending, leased, expired = await asyncio.gather(
         client.list_deliveries(subscription_id, limit=1),
         client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
-        _all(client, subscription_id, DeliveryState.LEASED),
-        _all(client, subscription_id, DeliveryState.EXPIRED),
+        deliveries_in(client, subscription_id, DeliveryState.LEASED),
+        deliveries_in(client, subscription_id, DeliveryState.EXPIRED),
     )
     return Horizon(
         pending=_first(pending.deliveries),
         given=frozenset(one.event_id for one in (*leased, *expired)),
         oldest=_first(oldest.deliveries),
     )
-
-
-async def _all(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
-    """Read all deliveries in this state. The subscription's window limits their number."""
-    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
 
 
 def _first(deliveries: list[DeliveryRecord]) -> datetime | None:

@@ -5,7 +5,8 @@ the views, each in the order of their keys, so the two do not deadlock. If a rec
 they were read, nothing of the page is changed, and the next pass looks again.
 
 A view whose last event is not in the inbox is never set back, because the inbox may be what is incomplete. For the same
-reason, the views of tasks with a refused event that waits for a person stay as they are. No row is deleted.
+reason, a view stays as it is while a conflicting or invalid event of its task waits for a person. An event whose
+handler has failed contradicts nothing that is stored, so it leaves no task out. No row is deleted.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ async def rebuild(
 ) -> tuple[int, int, set[str]]:
     """Rebuild the views of one scope. Return the numbers of changes and of problems that the inbox cannot repair.
 
-    The third value has the tasks that were left out because a refused event of them waits for a person. With
+    The third value has the tasks that were left out because of a conflicting or invalid event. With
     `include_refused`, there are none. A view that needs two changes counts twice. Raises NotCommitted and
     CommitUnconfirmed. Safe to repeat and to cancel.
     """
