@@ -33,7 +33,11 @@ groups:
           summary: "For 5 minutes it has been unknown whether an event is stored."
           runbook_url: "docs/operations.md#receivercommitsunconfirmed"
       - alert: ReceiverRefusesEvents
-        expr: sum by (outcome) (increase(receiver_events_total{outcome=~"event_conflict|version_conflict|invalid|handler_failed"}[15m])) > 0
+        # A handler that fails once usually succeeds a second later. So it only counts if the quarantine stays in use.
+        expr: >-
+          sum by (outcome) (increase(receiver_events_total{outcome=~"event_conflict|version_conflict|invalid"}[15m])) > 0
+          or (sum by (outcome) (increase(receiver_events_total{outcome="handler_failed"}[15m])) > 0
+          unless on () max(min_over_time(receiver_quarantined_events[2m])) == 0)
         labels: {severity: ticket}
         annotations:
           summary: "Events cannot be stored: {{ $labels.outcome }}."
