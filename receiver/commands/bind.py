@@ -14,7 +14,7 @@ from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
-from receiver.commands.run import read_settings, run, say
+from receiver.commands.run import say, with_settings
 from receiver.consume.run import find_subscription
 from receiver.repair.prune.pruned import note_pruned
 from receiver.settings import load_consume
@@ -28,17 +28,14 @@ if TYPE_CHECKING:
 
 
 @click.command(epilog=examples("receiver bind"))
-def bind() -> None:
+@with_settings(load_consume)
+async def bind(settings: ConsumeSettings) -> None:
     """Bind the subscription to this name, database and handler.
 
     The first `receiver consume` does this by itself. Run it to change RECEIVER_NAME or the database, or to go on
     without RECEIVER_HANDLER. Stop the subscription's receivers first. Needs the permission events:manage.
     """
     configure_logging("WARNING")
-    run(_bind(read_settings(load_consume)))
-
-
-async def _bind(settings: ConsumeSettings) -> None:
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-bind") as lane,

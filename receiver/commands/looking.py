@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from contextlib import asynccontextmanager
 from functools import partial
@@ -47,8 +46,6 @@ EVENT_FIRST: Final = (
 ID_IN_TEXT: Final = "event_id_in_text"
 """Only shown if somebody has changed the id of the row, or has copied the row."""
 
-ORBIT_S: Final = 20.0
-
 T = TypeVar("T")
 
 
@@ -66,10 +63,10 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     """
     try:
         settings = load_consume({name: value for name, value in os.environ.items() if name != VARIABLE})
-        async with asyncio.timeout(ORBIT_S), OrbitClient(settings.url, settings.credentials) as client:
+        async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
-    except (OrbitError, TimeoutError, *WRONG) as error:
-        say(f"{otherwise}: {sentence(error) or 'Orbit does not answer'}")
+    except (OrbitError, *WRONG) as error:
+        say(f"{otherwise}: {sentence(error)}")
         return None
 
 

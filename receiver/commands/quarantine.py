@@ -24,7 +24,7 @@ from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.errors import sentence
 from receiver.commands.looking import ask_orbit, damage, discards_of_orbit, document, looking, with_discards
-from receiver.commands.run import FAILURE, fail, read_settings, run, say
+from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
@@ -73,53 +73,44 @@ def quarantine() -> None:
 @quarantine.command("list")
 @click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
 @json_option
-def list_entries(*, everything: bool, as_json: bool) -> None:
+@with_settings(load)
+async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """List refused events, the last ones first. At most 1,000 are kept; `receiver status` counts all."""
-    out = Printer(as_json, ("delivery_id", "key", "handler"))  # the first columns of a table
-
-    async def work(settings: Settings) -> None:
-        async with looking(settings) as (_, rows):
-            entries = await with_discards(await rows.entries())
-        with out.table(nothing="there are no refused events"):
-            for entry in entries:
-                if everything or entry.state is State.OPEN:
-                    out.members(_members(entry))
-
-    run(work(read_settings(load)))
+    out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
+    async with looking(settings) as (_, rows):
+        entries = await with_discards(await rows.entries())
+    with out.table(nothing="there are no refused events"):
+        for entry in entries:
+            if everything or entry.state is State.OPEN:
+                out.members(_members(entry))
 
 
 @quarantine.command()
 @click.argument("delivery_id", type=IdArgument())
 @click.option("--show-event", is_flag=True, help="Also print the event, with its result.")
 @json_option
-def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
+@with_settings(load)
+async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
     """Show a refused event, and how it differs from the stored one.
 
     `different_members` has the names of the members that are not the same in both.
     """
-
-    async def work(settings: Settings) -> Members | None:
-        async with looking(settings) as (look, rows):
-            if (found := await rows.read(delivery_id)) is None:
-                return None
-            entry, text = found
-            said = _members(*await with_discards([entry]))
-            if entry.recorded_event_id is not None:
-                stored = await look.event(entry.recorded_event_id)
-                if stored is not None:
-                    said |= (
-                        damage("event", stored.event, is_object=True)
-                        or damage("refused event", text, is_object=True)
-                        or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
-                    )
-                    if body_of(stored.event, stored.sha256) is Body.CHANGED:
-                        said["detail"] = word(CHANGED)
-        return said | (document("event", text) if show_event else {})
-
-    found = run(work(read_settings(load)))
-    if found is None:
-        fail(_unknown(delivery_id), FAILURE)
-    Printer(as_json).members(found)
+    async with looking(settings) as (look, rows):
+        if (found := await rows.read(delivery_id)) is None:
+            fail(_unknown(delivery_id), FAILURE)
+        entry, text = found
+        said = _members(*await with_discards([entry]))
+        if entry.recorded_event_id is not None:
+            stored = await look.event(entry.recorded_event_id)
+            if stored is not None:
+                said |= (
+                    damage("event", stored.event, is_object=True)
+                    or damage("refused event", text, is_object=True)
+                    or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
+                )
+                if body_of(stored.event, stored.sha256) is Body.CHANGED:
+                    said["detail"] = word(CHANGED)
+    Printer(as_json).members(said | (document("event", text) if show_event else {}))
 
 
 @quarantine.command(epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"))
@@ -127,7 +118,10 @@ def show(delivery_id: str, *, show_event: bool, as_json: bool) -> None:
 @click.option("--all", "everything", is_flag=True, help="Try all events that wait for a person, oldest first.")
 @click.option("--include-discarded", is_flag=True, help="Store the named events although a person has discarded them.")
 @json_option
-def retry(delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool) -> None:
+@with_settings(load_consume)
+async def retry(
+    settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
+) -> None:
     """Store refused events after their cause was removed.
 
     Each is stored by the same rules and in the same transaction as an event that has just arrived, and your own
@@ -137,31 +131,27 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, include_discarded: b
     The exit code is 0 if all events are stored, and 1 otherwise.
     """
     _either(delivery_ids, everything, "--all")
-    out = Printer(as_json, one_by_one=True)
-
-    async def work(settings: ConsumeSettings) -> bool:
-        stored = set()
-        async with Lane(settings.dsn, name="receiver-retry") as lane:
-            await check_at_start(lane)
-            await _check_binding(lane, settings)
-            store, rows = Store(lane, **settings.for_store), Quarantine(lane, **settings.scope)
-            entries = [] if delivery_ids else reversed(await rows.entries())
-            states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
-            states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
-            chosen = delivery_ids or _with(State.OPEN, states)
-            for delivery_id in chosen:
-                if states.get(delivery_id) is State.DISCARDED and not include_discarded:
-                    result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
-                elif "reason" not in (result := await _try(store, rows, delivery_id)):
-                    stored.add(delivery_id)
-                out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        if stored:
-            later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
-            await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
-        return stored == set(chosen)
-
     configure_logging("ERROR")
-    if not run(work(read_settings(load_consume))):
+    out = Printer(as_json, one_by_one=True)
+    stored = set()
+    async with Lane(settings.dsn, name="receiver-retry") as lane:
+        await check_at_start(lane)
+        await _check_binding(lane, settings)
+        store, rows = Store(lane, **settings.for_store), Quarantine(lane, **settings.scope)
+        entries = [] if delivery_ids else reversed(await rows.entries())
+        states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
+        states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
+        chosen = delivery_ids or _with(State.OPEN, states)
+        for delivery_id in chosen:
+            if states.get(delivery_id) is State.DISCARDED and not include_discarded:
+                result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
+            elif "reason" not in (result := await _try(store, rows, delivery_id)):
+                stored.add(delivery_id)
+            out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+    if stored:
+        later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
+        await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
+    if stored != set(chosen):
         raise SystemExit(FAILURE)
 
 
@@ -170,23 +160,20 @@ def retry(delivery_ids: Sequence[str], *, everything: bool, include_discarded: b
 )
 @_cause
 @_attempts(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")
-def redeliver(cause: str | None, attempts: int) -> None:
+@with_settings(load_consume)
+async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
     """Let Orbit send all failed results again now.
 
     Run this after a repair. Results that wait for their next attempt come at once, and this try uses no attempt. Those
     that are EXPIRED get new attempts, which needs the permission events:manage. Discarded results stay discarded.
     """
+    async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+        discarded = await rows.discarded()
 
-    async def work(settings: ConsumeSettings) -> tuple[int, int]:
-        async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
-            discarded = await rows.discarded()
+        def wanted(one: DeliveryRecord) -> bool:
+            return one.event_id not in discarded and cause in (None, one.cause)
 
-            def wanted(one: DeliveryRecord) -> bool:
-                return one.event_id not in discarded and cause in (None, one.cause)
-
-            return await _redeliver(client, settings.subscription_id, attempts, wanted)
-
-    waiting, granted = run(work(read_settings(load_consume)))
+        waiting, granted = await _redeliver(client, settings.subscription_id, attempts, wanted)
     write_lines(f"waiting={waiting} expired={granted}")
 
 
@@ -196,41 +183,40 @@ def redeliver(cause: str | None, attempts: int) -> None:
 @_delivery_ids
 @_cause
 @click.option("--delivery", "strict", is_flag=True, help="Exit with 1 if a delivery could not be discarded in Orbit.")
-def discard(delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
+@with_settings(load)
+async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
     """Give up refused events, here and in Orbit.
 
     They are not stored, listed or counted any more. Nothing is deleted. Orbit's part needs the permission
     events:manage. If it fails, the receiver still does not store the events, and the command says what remains to do.
     """
     _either(delivery_ids, cause is not None, "--cause")
-
-    async def work(settings: Settings) -> list[str]:
-        async with Lane(settings.dsn, name="receiver-quarantine") as lane:
-            await check_again(lane)
-            rows, chosen = Quarantine(lane, **settings.scope), list(delivery_ids)
-            await rows.discard(*chosen)  # first, so that it holds whatever Orbit says
-            if cause is not None or set(chosen) - set(await rows.states(chosen)):
-                copy = partial(_discard_copies, rows=rows, delivery_ids=delivery_ids, cause=cause)
-                if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
-                    return ["nothing was discarded"]
-                chosen = chosen or found or []
-            remains = await _discard_in_orbit(settings, list(await rows.states(chosen)))
-            states = await rows.states(chosen)
-        for one in _with(State.STORED, states):
-            say(f"the result of delivery {one} is already stored, and a discard does not undo that")
-        if cause is not None:
-            write_lines(f"discarded={len(_with(State.DISCARDED, states))}")
-        if remains and not strict:
-            say(remains)
-        return [_unknown(one) for one in chosen if one not in states] + ([remains] if remains and strict else [])
-
-    if problems := run(work(read_settings(load))):
+    async with Lane(settings.dsn, name="receiver-quarantine") as lane:
+        await check_again(lane)
+        rows = Quarantine(lane, **settings.scope)
+        await rows.discard(*delivery_ids)  # first, so that it holds whatever Orbit says
+        known = set(await rows.states(delivery_ids))
+        if cause is not None or known != set(delivery_ids):
+            copy = partial(_discard_copies, rows=rows, delivery_ids=delivery_ids, cause=cause)
+            if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
+                raise SystemExit(FAILURE)
+            known.update(found or ())
+        remains = await _discard_in_orbit(settings, sorted(known))
+        states = await rows.states(known)
+    for one in _with(State.STORED, states):
+        say(f"the result of delivery {one} is already stored, and a discard does not undo that")
+    if cause is not None:
+        write_lines(f"discarded={len(known)}")
+    if remains and not strict:
+        say(remains)
+    if problems := [*map(_unknown, set(delivery_ids) - known), *([remains] if remains and strict else [])]:
         fail("; ".join(problems), FAILURE)
 
 
 @quarantine.command()
 @json_option
-def expired(*, as_json: bool) -> None:
+@with_settings(load_consume)
+async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     """List deliveries that Orbit has given up, oldest first.
 
     They have no attempts left. `quarantine` says what the receiver knows about the event; without it, the quarantine
@@ -238,24 +224,20 @@ def expired(*, as_json: bool) -> None:
     """
     first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
     out = Printer(as_json, ("delivery_id", "key", "handler", *first))
-
-    async def work(settings: ConsumeSettings) -> None:
-        async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
-            deliveries = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED)
-            known = {
-                one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
-                for one in (await rows.entries() if deliveries else ())
-            }
-            others = [one.event_id for one in deliveries if one.event_id not in known]
-            with suppress(HTTPError):  # an older node does not give its events out
-                async for event in frozen(client, settings.subscription_id, others):
-                    known[event.event_id] = {"key": event.key, "handler": event.handler}
-        with out.table(nothing="there are no expired deliveries"):
-            for one in deliveries:
-                said = {name: word(value) for name, value in known.get(one.event_id, {}).items() if value}
-                out.members(shown(members(one) | said, first=first))
-
-    run(work(read_settings(load_consume)))
+    async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+        deliveries = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED)
+        known = {
+            one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
+            for one in (await rows.entries() if deliveries else ())
+        }
+        others = [one.event_id for one in deliveries if one.event_id not in known]
+        with suppress(HTTPError):  # an older node does not give its events out
+            async for event in frozen(client, settings.subscription_id, others):
+                known[event.event_id] = {"key": event.key, "handler": event.handler}
+    with out.table(nothing="there are no expired deliveries"):
+        for one in deliveries:
+            said = {name: word(value) for name, value in known.get(one.event_id, {}).items() if value}
+            out.members(shown(members(one) | said, first=first))
 
 
 @quarantine.command(
@@ -266,21 +248,18 @@ def expired(*, as_json: bool) -> None:
 @_delivery_ids
 @click.option("--all", "everything", is_flag=True, help="All deliveries of the subscription that are EXPIRED now.")
 @_attempts(required=True, help="Number of additional attempts.")
-def grant(delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
+@with_settings(load_consume)
+async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
     """Let Orbit send expired deliveries again.
 
     First remove the reason why they expired. Needs the permission events:manage.
     """
     _either(delivery_ids, everything, "--all")
-
-    async def work(settings: ConsumeSettings) -> None:
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []
-            chosen = delivery_ids or [one.delivery_id for one in listed]
-            granted = await _grant(client, chosen, attempts)
-        write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
-
-    run(work(read_settings(load_consume)))
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []
+        chosen = delivery_ids or [one.delivery_id for one in listed]
+        granted = await _grant(client, chosen, attempts)
+    write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:
@@ -324,11 +303,12 @@ async def _discard_copies(
         for one in await tried_deliveries(client, subscription_id)
         if one.delivery_id in delivery_ids or (cause is not None and cause_of(one, discarded) == cause)
     }
-    for delivery in (chosen[one] for one in chosen.keys() - await rows.states(chosen)):
-        said = delivery.cause or "Orbit has no cause"
+    without = {chosen[one].event_id: chosen[one] for one in chosen.keys() - await rows.states(chosen)}
+    async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
+        said = without[event.event_id].cause or "Orbit has no cause"
         reason = next((one for one in KEPT if said.startswith(one)), Outcome.UNAVAILABLE)
-        for text in filter(None, (await client.read_events(subscription_id, [delivery.event_id])).texts):
-            await rows.keep(Refused.of(delivery.delivery_id, text, reason, Exception(said)), even_if_full=True)
+        refused = Refused.of(without[event.event_id].delivery_id, event, reason, Exception(said))
+        await rows.keep(refused, even_if_full=True)
     await rows.discard(*chosen)
     return list(chosen)
 

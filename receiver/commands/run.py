@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
@@ -56,8 +57,8 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
         fail(str(error), USAGE)
     except EXPECTED as error:
         fail(sentence(error, variable), FAILURE)
-    except (OutputFailed, OSError):
-        # The launcher reports them.
+    except (OutputFailed, OSError, click.UsageError):
+        # The launcher and click report them.
         raise
     except KeyboardInterrupt:
         fail("interrupted", INTERRUPTED)
@@ -65,6 +66,13 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
         # Log only classes and positions, because the text of an unexpected error can contain secrets.
         _log.exception("unexpected error")
         fail(f"unexpected {type(error).__name__}; the log has its position in the code", FAILURE)
+
+
+def with_settings(
+    read: Callable[[Mapping[str, str]], object],
+) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
+    """Make a command of an async function, which gets the settings before its options."""
+    return lambda work: wraps(work)(lambda **options: run(work(read_settings(read), **options)))
 
 
 def say(text: str) -> None:

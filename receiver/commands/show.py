@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import click
 import msgspec
@@ -13,7 +13,7 @@ from orbit.protocol.json.values import format_time, parse_key
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient
 from orbit.terminal.ids import IdArgument
-from orbit.terminal.lines import line, shown, word
+from orbit.terminal.lines import line, members, shown, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.looking import (
     EVENT_FIRST,
@@ -25,17 +25,13 @@ from receiver.commands.looking import (
     members_of,
     with_discards,
 )
-from receiver.commands.run import FAILURE, fail, read_settings, run, say
+from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.inbox.body import Body, body_of
-from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by
+from receiver.observe.find import FailedResult, by_key, failed_in_orbit, told_by
 from receiver.quarantine.rows import State
 from receiver.settings import load
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
-
-    from orbit.terminal.lines import Members
-    from receiver.inbox.look import Look
     from receiver.quarantine.rows import Quarantine
     from receiver.settings import Settings
 
@@ -52,6 +48,7 @@ def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None
 @click.group()
 def show() -> None:
     """Show what is stored about a task or an event."""
+    configure_logging("WARNING")
 
 
 @show.command("task")
@@ -59,15 +56,17 @@ def show() -> None:
 @click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
 @_SHOW_RESULT
 @json_option
-def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_json: bool) -> None:
+@with_settings(load)
+async def show_task(
+    settings: Settings, task_id: str | None, *, key: str | None, show_result: bool, as_json: bool
+) -> None:
     """Show the view of a task: its newest known state.
 
     If a result of the task has failed, this says so, with the cause and the id of its delivery.
     """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
-
-    async def work(look: Look, rows: Quarantine, settings: Settings) -> Members | None:
+    async with looking(settings) as (look, rows):
         failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
         if key is not None:
@@ -76,60 +75,53 @@ def show_task(task_id: str | None, *, key: str | None, show_result: bool, as_jso
             # A task that was retried can be resolved later, so the last event need not be that of the last retry.
             retried = {one.retry_of for one in events}
             wanted = next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
-        view = await look.view(wanted)
-        if view is None:
-            if failed:
-                fail(f"{settings.consumer_name} has stored no result of this task", FAILURE)
-            return None
-        found = {
-            "task_id": wanted,
-            "state": view.state,
-            "task_version": str(view.task_version),
-            "last_event_id": view.last_event_id,
-            "applied_events": str(view.applied_events),
-            "created_at": format_time(view.created_at),
-            "updated_at": format_time(view.updated_at),
-        }
-        result = {} if view.result is None else document("result", view.result)
+        if (view := await look.view(wanted)) is None:
+            _missing(settings, f"task {task_id}" if key is None else f"key {key}", failed=bool(failed))
         last = await look.events([view.last_event_id])
-        told = told_by(last[0]) if last else Told()
-        damaged = damage("event", last[0].event, is_object=True) if last else {}
-        about = {
-            name: msgspec.Raw(msgspec.json.encode(value))
-            for name in ("error_code", "key", "handler", "retry_of", "labels")
-            if (value := getattr(told, name))
-        }
-        failure = {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)} if failed else {}
-        return {name: word(value) for name, value in found.items()} | about | damaged | result | failure
-
-    _print(work, f"task {task_id}" if key is None else f"key {key}", (), as_json=as_json, show_result=show_result)
+    row = {
+        "task_id": wanted,
+        "state": view.state,
+        "task_version": str(view.task_version),
+        "last_event_id": view.last_event_id,
+        "applied_events": str(view.applied_events),
+        "created_at": format_time(view.created_at),
+        "updated_at": format_time(view.updated_at),
+    }
+    found = {name: word(value) for name, value in row.items()}
+    if last:
+        told, names = members(told_by(last[0])), ("error_code", "key", "handler", "retry_of", "labels")
+        found |= {name: told[name] for name in names if msgspec.json.decode(told[name])}
+        found |= damage("event", last[0].event, is_object=True)
+    if view.result is not None:
+        found |= document("result", view.result)
+    if failed:
+        found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
+    Printer(as_json).members(shown(found, documents={"result"} if show_result else ()))
 
 
 @show.command("event")
 @click.argument("event_id", type=IdArgument())
 @_SHOW_RESULT
 @json_option
-def show_event(event_id: str, *, show_result: bool, as_json: bool) -> None:
+@with_settings(load)
+async def show_event(settings: Settings, event_id: str, *, show_result: bool, as_json: bool) -> None:
     """Show a stored event.
 
     `intact` is false if the text no longer has the digest with which it was stored, or has another id than the row.
     `event_id_in_text` is then this other id. `pruned` is true if `receiver prune` has removed the result, and
     `result_sha256` is then its digest.
     """
-
-    async def work(look: Look, *_: object) -> Members | None:
-        stored = await look.event(event_id)
-        if stored is None:
-            return None
-        body = body_of(stored.event, stored.sha256)
-        found = members_of(stored) | {"sha256": word(stored.sha256)}
-        if ID_IN_TEXT in found:
-            say("the row and its text have different ids; docs/stored-events.md says what to do about event_foreign")
-        intact = body is not Body.CHANGED and ID_IN_TEXT not in found
-        said = {"intact": intact} | ({"pruned": True} if body is Body.PRUNED else {})
-        return found | {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}
-
-    _print(work, f"event {event_id}", EVENT_FIRST, as_json=as_json, show_result=show_result)
+    async with looking(settings) as (look, _):
+        if (stored := await look.event(event_id)) is None:
+            _missing(settings, f"event {event_id}")
+    body = body_of(stored.event, stored.sha256)
+    found = members_of(stored) | {"sha256": word(stored.sha256)}
+    if ID_IN_TEXT in found:
+        say("the row and its text have different ids; docs/stored-events.md says what to do about event_foreign")
+    intact = body is not Body.CHANGED and ID_IN_TEXT not in found
+    said = {"intact": intact} | ({"pruned": True} if body is Body.PRUNED else {})
+    found |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}
+    Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
 
 
 async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
@@ -146,23 +138,6 @@ async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> lis
     return failed
 
 
-def _print(
-    read: Callable[[Look, Quarantine, Settings], Awaitable[Members | None]],
-    what: str,
-    first: Collection[str],
-    *,
-    as_json: bool,
-    show_result: bool,
-) -> None:
-    configure_logging("WARNING")
-    settings = read_settings(load)
-
-    async def work() -> Members | None:
-        async with looking(settings) as (look, rows):
-            return await read(look, rows, settings)
-
-    found = run(work())
-    if found is None:
-        fail(f"{settings.consumer_name} has nothing about {what} of queue {settings.credentials.queue_id}", FAILURE)
-    documents = {"result"} if show_result else set()
-    Printer(as_json).members(shown(found, first=first, documents=documents))
+def _missing(settings: Settings, what: str, *, failed: bool = False) -> NoReturn:
+    has = "has stored no result of" if failed else "has nothing about"
+    fail(f"{settings.consumer_name} {has} {what} of queue {settings.credentials.queue_id}", FAILURE)

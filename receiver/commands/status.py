@@ -23,7 +23,7 @@ from orbit.terminal.lines import printable
 from orbit.terminal.options import AddressOption
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.errors import sentence
-from receiver.commands.run import FAILURE, read_settings, run, say
+from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import discarded_in_orbit, read_backlog
@@ -58,7 +58,8 @@ T = TypeVar("T")
     help="The address that a running `receiver consume` was given with the same option. Without it, none is asked.",
 )
 @json_option
-def status(*, http: Address | None, as_json: bool) -> None:
+@with_settings(load_consume)
+async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
     """Show whether everything works.
 
     This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
@@ -70,8 +71,7 @@ def status(*, http: Address | None, as_json: bool) -> None:
     estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
     """
     configure_logging("WARNING")
-    settings = read_settings(load_consume)
-    found = run(collect(settings, http))
+    found = await collect(settings, http)
     wrong = found["problems"]
     if not as_json:
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):

@@ -15,7 +15,7 @@ from receiver.repair.loss.frozen import frozen
 
 if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
-    from receiver.inbox.look import Look, StoredEvent, View
+    from receiver.inbox.look import Look, StoredEvent
 
 
 class NoKeyIndex(TooLarge):
@@ -59,12 +59,6 @@ def told_by(stored: StoredEvent) -> Told:
         return msgspec.json.decode(stored.event, type=Told)
     except msgspec.MsgspecError:
         return Told()
-
-
-async def last_told(look: Look, view: View) -> Told:
-    """Read the event that made a view. Raises NotCommitted. Safe to cancel."""
-    found = await look.events([view.last_event_id])
-    return told_by(found[0]) if found else Told()
 
 
 async def by_key(look: Look, client: OrbitClient, key: str) -> list[StoredEvent]:

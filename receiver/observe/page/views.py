@@ -21,12 +21,12 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.look import TooLarge
-from receiver.observe.find import Told, by_key, failed_in_orbit, last_told, told_by
+from receiver.observe.find import Told, by_key, failed_in_orbit, told_by
 from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address, Request
@@ -68,7 +68,18 @@ class Pages:
 
     def site(self, access: Access) -> Site:
         """Return the site with all pages."""
-        return Site("receiver.observe.page", {"/": self.overview, "/events": self.events, "/find": self.find}, access)
+        searches = {"/events": partial(self._search, self.events), "/find": partial(self._search, self.find)}
+        return Site("receiver.observe.page", {"/": self.overview, **searches}, access)
+
+    async def _search(self, show: Callable[[Request], Awaitable[Content]], request: Request) -> Content:
+        try:
+            return await show(request)
+        except InvalidValue as error:
+            return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
+        except TooLarge as error:
+            return self._content("wrong.html", reason=str(error))
+        except (DatabaseError, TimeoutError) as error:
+            return self._content("wrong.html", reason=f"The database does not answer: {error}".rstrip(": "))
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
@@ -113,37 +124,21 @@ class Pages:
 
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
-        try:
-            at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
-            event_id = parse_id(request.query.get("id"), "id")
-        except InvalidValue as error:
-            return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
-        try:
-            found = await self._facts.look.older(at, event_id, PAGE + 1)
-        except TooLarge as error:
-            return self._content("wrong.html", reason=str(error))
-        except DatabaseError as error:
-            return self._content("wrong.html", reason=f"The database does not answer: {error}")
+        at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
+        found = await self._facts.look.older(at, parse_id(request.query.get("id"), "id"), PAGE + 1)
         rows = [_row(one) for one in found[:PAGE]]
         return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
 
     async def find(self, request: Request) -> Content:
         """Show the task and the event with an id or a key. With `text`, also the result and the stored text."""
         look = self._facts.look
-        try:
-            key, as_id = parse_search(request.query.get("id", ""))
-            wanted = as_id or key
-            async with asyncio.timeout(FIND_S):
-                view, event = await look.view(wanted), await look.event(wanted)
-                refused = await self._facts.quarantine.about(as_id, key)
-                about = None if view is None else await last_told(look, view)
-                keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused))
-        except TooLarge as error:
-            return self._content("wrong.html", reason=str(error))
-        except InvalidValue as error:
-            return self._content("wrong.html", HTTPStatus.BAD_REQUEST, reason=str(error))
-        except (DatabaseError, TimeoutError) as error:
-            return self._content("wrong.html", reason=f"The database does not answer: {error}".rstrip(": "))
+        key, as_id = parse_search(request.query.get("id", ""))
+        wanted = as_id or key
+        async with asyncio.timeout(FIND_S):
+            view, event = await look.view(wanted), await look.event(wanted)
+            refused = await self._facts.quarantine.about(as_id, key)
+            last = [] if view is None else await look.events([view.last_event_id])
+            keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused))
         asking = partial(failed_in_orbit, self._client, self._facts.settings.subscription_id, as_id, key)
         failed = [] if refused or event else await answer_of(asking(), FIND_S)
         if keyed:
@@ -153,7 +148,7 @@ class Pages:
             HTTPStatus.OK if view or event else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
-            about=about,
+            about=told_by(last[0]) if last else Told(),
             arguments=as_id or f"--key {shlex.quote(key)}",
             event=None if event is None else _row(event),
             body=None if event is None else body_of(event.event, event.sha256),
