@@ -26,13 +26,7 @@ if TYPE_CHECKING:
     from bench.harness.agent import Agent
     from bench.orbit import Orbit
 
-START: Final = """
-try:
-    from orbit.launch import receiver
-except ImportError:  # an older commit
-    from receiver.cli import main as receiver
-receiver()
-"""
+START: Final = "from orbit.launch import receiver; receiver()"
 COPIES: Final = 50_000
 """The maximum number of events that one statement copies."""
 
@@ -72,7 +66,7 @@ class Receiver:
         self._environ = environ
         self._orbit = orbit
         self._producer = producer
-        self._subscription_id = subscription_id
+        self.subscription_id = subscription_id
         self._processes: list[_Process] = []
         self.committed: dict[str, float] = {}
 
@@ -83,7 +77,7 @@ class Receiver:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
                 [sys.executable, "-c", START, "consume"],
-                environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self._subscription_id},
+                environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self.subscription_id},
                 folder=ROOT,
                 stderr=log,
             )
@@ -98,11 +92,11 @@ class Receiver:
 
     def pause(self) -> None:
         """Pause the subscription, so that its events wait."""
-        self._orbit.call(lambda client: client.pause_subscription(self._subscription_id))
+        self._orbit.call(lambda client: client.pause_subscription(self.subscription_id))
 
     def resume(self) -> None:
         """Resume the subscription, so that the waiting events are delivered."""
-        self._orbit.call(lambda client: client.resume_subscription(self._subscription_id))
+        self._orbit.call(lambda client: client.resume_subscription(self.subscription_id))
 
     def gather(self, count: int, result_bytes: int = 0) -> None:
         """Pause, and create a backlog of this number of events.
@@ -116,7 +110,7 @@ class Receiver:
         (made,) = self._orbit.sql(
             "SELECT event_id, task_id, delivery_no FROM deliveries JOIN events USING (event_id)"
             " WHERE subscription_id = %s ORDER BY delivery_no DESC LIMIT 1",
-            self._subscription_id,
+            self.subscription_id,
         )
         if result_bytes:
             self._orbit.sql(
@@ -141,7 +135,7 @@ class Receiver:
                 " FROM deliveries JOIN events USING (event_id)"
                 " WHERE subscription_id = %s AND state = 'PENDING' AND MOD(delivery_no, %s) = %s",
                 self._environ.get("RECEIVER_NAME", DEFAULT_NAME),
-                self._subscription_id,
+                self.subscription_id,
                 every,
                 rest,
             )
@@ -163,7 +157,7 @@ class Receiver:
             "SELECT 1 FROM deliveries WHERE subscription_id = %s AND (in_window, state) IN"
             " ((0, 'PENDING'), (1, 'PENDING'), (1, 'LEASED'), (1, 'EXPIRED')) LIMIT 1"
         )
-        wait_until(lambda: not self._orbit.sql(query, self._subscription_id), "all deliveries acknowledged")
+        wait_until(lambda: not self._orbit.sql(query, self.subscription_id), "all deliveries acknowledged")
 
     def _copy(self, copies: int, event_id: str, task_id: str, delivery_no: int) -> None:
         """Copy an event and its delivery this number of times."""
@@ -197,8 +191,6 @@ def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settin
     command = [sys.executable, "-c", START, "init", "--subscribe"]
     said = subprocess.run(command, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     (subscription_id,) = set(re.findall("[0-9a-f]{32}", said))
-    # Older commits chose a window that held them back. They are compared at their best.
-    orbit.sql("UPDATE subscriptions SET window_size = 256 WHERE window_size = 64")
     receiver = Receiver(orbit, producer, subscription_id, environ)
     with ExitStack() as stack:
         stack.callback(receiver.end)

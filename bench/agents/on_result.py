@@ -1,10 +1,17 @@
-"""The handler of `receiver consume` in benchmarks: one row for each result."""
+"""The handlers of `receiver consume` in benchmarks: one row for each result."""
 
 from orbit.protocol.events.event import Event
-from receiver.handler.call import Transaction
+from receiver import Transaction
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
     """Record the result."""
     row = {"task_id": event.task_id, "state": event.state}
     await transaction.execute("INSERT INTO orders (task_id, state) VALUES (:task_id, :state)", row)
+
+
+async def on_known_result(transaction: Transaction, event: Event) -> None:
+    """Record the result in its order. Raise LookupError if there is none."""
+    row = {"task_id": event.task_id, "state": event.state}
+    if not await transaction.execute("UPDATE orders SET state = :state WHERE task_id = :task_id", row):
+        raise LookupError

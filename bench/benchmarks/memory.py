@@ -38,9 +38,10 @@ def receive(orbit: Orbit, receiver: Receiver, count: int, *, result_bytes: int =
     receiver.until_committed(count)
     receiver.until_acknowledged()
     receiver.committed.clear()
-    return Sample({f"{name} MiB": _resident_mib(orbit.processes[name], meter) for name in ("node", "receiver")})
+    return Sample({f"{name} MiB": resident_mib(orbit.processes[name], meter) for name in ("node", "receiver")})
 
 
-def _resident_mib(pid: int | None, meter: str) -> float:
+def resident_mib(pid: int | None, meter: str = "VmRSS") -> float:
+    """Read a line of a process's status, in MiB."""
     found = re.search(rf"^{meter}:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return int(found.group(1)) / 1024 if found else 0.0

@@ -30,6 +30,7 @@ LONGEST_DELAY_S: Final = 4 * 3600.0
 """With this limit, the default of ten attempts lasts nine and a half hours."""
 LONGEST_LOCK_DELAY_S: Final = 16.0
 
+_LOCK_NOWAIT: Final = 3572
 _BACKOFF_S: Final = {
     Kind.RETRY: (0.05, 1.0),
     Kind.UNCONFIRMED: (0.1, 2.0),  # the next try can come soon, because it waits for the old session's row lock
@@ -85,12 +86,18 @@ class RetryState:
     short_try: bool = False
     """Whether its call of the handler is interrupted as soon as it takes unusually long."""
 
-    def note(self, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Count a try that has failed."""
+    def note(self, result: Result) -> CommitUnconfirmed | NotCommitted | None:
+        """Count a try, if the database has failed for this very event. Return that failure."""
+        failure = result.verdict
+        if not isinstance(failure, CommitUnconfirmed | NotCommitted):
+            return None
+        if result.shared or isinstance(failure, QueueTimeout):
+            return None
         self.tries += 1
         self.failure = failure
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
         self.started |= isinstance(failure, CommitUnconfirmed) or failure.stage is not Stage.OPENING
+        return failure
 
 
 class Conditions(NamedTuple):
@@ -140,7 +147,7 @@ Decision = Acknowledge | TryAgain | Release | Pause
 
 
 def decide(state: RetryState, result: Result, conditions: Conditions) -> Decision:
-    """Decide about an event. Unless the failure is `shared`, `state` has already counted it."""
+    """Decide about an event. `state` has already noted the result."""
     verdict = result.verdict
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
@@ -169,7 +176,7 @@ def _is_blocked(state: RetryState, result: Result) -> bool:
     # An event in doubt may wait for its own earlier COMMIT. One that is followed would be overtaken while it is away.
     if not state.epoch or state.in_doubt or result.followed:
         return False
-    return failure.errno == LOCK_WAIT_TIMEOUT or (state.short_try and failure.reason == BUDGET_SPENT)
+    return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or (state.short_try and failure.reason == BUDGET_SPENT)
 
 
 def _smaller_group(state: RetryState, result: Result) -> int:

@@ -322,17 +322,12 @@ class InboxQueue:
             caller.decided.put_nowait((decision, decided))
 
     def _note(self, entry: Entry, result: Result) -> CommitUnconfirmed | NotCommitted | None:
-        """Count a failure of the database if it counts for this entry, and return it."""
-        failure = result.verdict
-        if isinstance(failure, EventRefused) and not result.shared:
-            self.health.settled([entry.event.event_id])
-        if result.shared or isinstance(failure, QueueTimeout):
-            return None
-        if not isinstance(failure, CommitUnconfirmed | NotCommitted):
-            return None
-        entry.note(failure)
-        if entry.in_doubt:
+        """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
+        failure = entry.note(result)
+        if failure is not None and entry.in_doubt:
             self.health.unconfirmed(entry.event, failure)
+        elif isinstance(result.verdict, EventRefused) and not result.shared:
+            self.health.settled([entry.event.event_id])
         return failure
 
 

@@ -65,18 +65,23 @@ class RecordingLoop(asyncio.SelectorEventLoop):
         return self._timers
 
 
-async def time_out(seconds: float, *, count: int = 1) -> None:
-    """Wait until exactly `count` time limits of this length are running, and end them.
-
-    Call it when the operation is known to be stuck. Healthy operations with the same limit then end by themselves.
-    """
+async def time_limit_runs(seconds: float, *, count: int = 1) -> list[Timer]:
+    """Wait until exactly `count` time limits of this length are running."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, RecordingLoop)
     give_up_at = loop.time() + DEADLINE_S
     while len(found := [one for one in loop.timers() if one.lasts(seconds)]) != count:
         assert loop.time() < give_up_at, f"{len(found)} limits of {seconds} s are running instead of {count}"
         await asyncio.sleep(0.002)
-    for one in found:
+    return found
+
+
+async def time_out(seconds: float, *, count: int = 1) -> None:
+    """Wait until exactly `count` time limits of this length are running, and end them.
+
+    Call it when the operation is known to be stuck. Healthy operations with the same limit then end by themselves.
+    """
+    for one in await time_limit_runs(seconds, count=count):
         one.handle._run()
         one.handle.cancel()
 

@@ -9,9 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
+from structlog.testing import capture_logs
 
-from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
-from receiver.inbox.groups import GroupedStore
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, unconfirmed_behind
 from receiver.inbox.outcome import Applied
 from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.processes.waiting import eventually
@@ -57,16 +57,21 @@ class Proxied:
         # Settings, insert and upsert. OceanBase is first asked for its version.
         self._before_commit = 4 if "OceanBase" in version else 3
         self.dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
-        self.store = receiver.store(dsn=self.dsn, times=PATIENT)
+        self._lane = receiver.lane(self.dsn, times=PATIENT)
+        self.store = receiver.kind(self._lane, consumer_name=NAME, queue_id=QUEUE)
+
+    @property
+    def unconfirmed_commits(self) -> int:
+        return self._lane.tally.unconfirmed
 
     async def unconfirmed(self, armed: Armed) -> CommitUnconfirmed:
         """Apply event 1 and get CommitUnconfirmed while the fault fires; the connection says nothing afterwards."""
-        before = self.store.unconfirmed
+        before = self.unconfirmed_commits
         async with asyncio.timeout(HANG_S), timing_out_if_silent(PATIENT.commit_s, armed):
             with pytest.raises(CommitUnconfirmed) as raised:
                 await self.store.apply(an_event(1), budget_s=BUDGET_S)
         assert armed.fired
-        assert self.store.unconfirmed == before + 1
+        assert self.unconfirmed_commits == before + 1
         self.assert_silent_since_commit(raised.value.connection_id)
         return raised.value
 
@@ -120,15 +125,14 @@ async def test_a_commit_lost_under_eight_events_has_eight_right_answers_afterwar
     receiver: Bench, fault: Fault, then: Applied
 ) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(8)]
-    receiver.kind = GroupedStore
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(fault)
-        lost = await asyncio.gather(*(behind.store.apply(event) for event in events), return_exceptions=True)
+        queue = receiver.queue(dsn=behind.dsn, times=PATIENT, budget_s=BUDGET_S)
+        with capture_logs() as lines:
+            assert await asyncio.gather(*map(queue.apply, events)) == [then] * 8
         assert armed.fired
-        assert [type(one) for one in lost] == [CommitUnconfirmed] * 8
-        assert behind.store.unconfirmed == 8
-        assert len(await receiver.inbox()) == (8 if then.duplicate else 0)
-        assert await asyncio.gather(*(behind.store.apply(event) for event in events)) == [then] * 8
+    doubted = [line["event_id"] for line in lines if line["event"] == "commit unconfirmed"]
+    assert (doubted, queue.health.in_doubt, queue.tally.groups) == ([one.event_id for one in events], {}, 2)
     assert len(await receiver.inbox()) == 8
     assert [view["applied_events"] for view in await receiver.views()] == [1] * 8
 
@@ -229,13 +233,13 @@ async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_conn
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert behind.store.unconfirmed == 1
+        assert behind.unconfirmed_commits == 1
         assert entry.thread_id is not None
         release.set()
         await armed.wait_finished(HANG_S)
         assert await behind.store.apply(an_event(1)) == DUPLICATE
         behind.assert_silent_since_commit(entry.thread_id)
-        assert behind.store.unconfirmed == 1
+        assert behind.unconfirmed_commits == 1
 
 
 async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(receiver: Bench) -> None:
@@ -245,9 +249,9 @@ async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(
         task = asyncio.create_task(store.apply(an_event(2, version=2)))
         await receiver.until_waiting(1)
         task.cancel()
-        with pytest.raises(asyncio.CancelledError):
+        with pytest.raises(asyncio.CancelledError) as cancelled:
             await task
-        assert store.unconfirmed == 0
+        assert unconfirmed_behind(cancelled.value) is None
     assert list(await receiver.applied_flags()) == [an_id(1)]
     assert await store.apply(an_event(2, version=2)) == FIRST
 
@@ -263,7 +267,7 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
             with pytest.raises(NotCommitted) as raised:
                 await behind.store.apply(an_event(1), budget_s=BUDGET_S)
         assert raised.value.kind is Kind.RECONNECT
-        assert behind.store.unconfirmed == 0
+        assert behind.unconfirmed_commits == 0
         behind.proxy.heal()
         await _forget_sessions(receiver)
         assert await behind.store.apply(an_event(1)) == FIRST
@@ -299,7 +303,7 @@ async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_thro
             assert armed.fired
             assert raised.value.kind is Kind.RECONNECT
         assert await behind.store.apply(an_event(1)) == DUPLICATE
-        assert behind.store.unconfirmed == 1
+        assert behind.unconfirmed_commits == 1
 
 
 @pytest.mark.usefixtures("every_path")

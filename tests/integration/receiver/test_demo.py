@@ -175,8 +175,9 @@ async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everyth
 
     monkeypatch.setattr(EventConsumer, "stop", noted_stop)
     async with timing_out(20, after=waiting):
+        monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
         with pytest.raises(DemoFailed, match="it did not finish within 20 s"):
-            await demo(load(variables), asyncio.Event(), kind=Forgetful)
+            await demo(load(variables), asyncio.Event())
 
     assert stops == [5.0]
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
@@ -184,14 +185,15 @@ async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everyth
 
 
 async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
-    variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Forgetful(Demo):
-        async def _settle(self, delivery: Delivery) -> Applied:
+        async def _store_once(self, delivery: Delivery) -> Applied:
             return Applied(applied=True, duplicate=False)
 
+    monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
     with pytest.raises(DemoFailed, match="the event was applied, then applied"):
-        await demo(load(variables), asyncio.Event(), kind=Forgetful)
+        await demo(load(variables), asyncio.Event())
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] != ["ACKED"]
 
@@ -200,15 +202,16 @@ async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
     "change", ["applied_events = 2", "state = 'SUCCEEDED'", "last_event_id = REPEAT('0', 32)", "task_id = 'x'"]
 )
 async def test_a_view_that_is_not_the_events_fails_the_demo(
-    receiver: Bench, variables: dict[str, str], change: str
+    receiver: Bench, variables: dict[str, str], change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Meddled(Demo):
         async def _read_view(self, event_id: str) -> tuple[str, int]:
             await receiver.sql(f"UPDATE receiver_task_views SET {change}")
             return await super()._read_view(event_id)
 
+    monkeypatch.setattr("receiver.consume.demo.Demo", Meddled)
     with pytest.raises(DemoFailed, match=r"the view is|the task has no view"):
-        await demo(load(variables), asyncio.Event(), kind=Meddled)
+        await demo(load(variables), asyncio.Event())
 
 
 async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(

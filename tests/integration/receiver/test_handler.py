@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from contextlib import asynccontextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from sqlalchemy import column, table
 from structlog.testing import capture_logs
 
-from orbit.mysql.errors import Kind, NotCommitted
-from orbit.mysql.pool import LanePool
+from orbit.mysql.errors import Kind
+from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
 from receiver import Receiver
-from receiver.handler.call import OnResult, call_handler, load_handler
-from receiver.inbox.groups import GroupedStore
+from receiver.handler.call import OnResult, load_handler
 from receiver.inbox.outcome import Applied, HandlerFailed
+from receiver.inbox.queue import Entry
 from tests.support.receiver import business
-from tests.support.receiver.bench import NAME, Bench
+from tests.support.receiver.bench import Bench, Queue
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -29,11 +27,10 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
-from tests.support.wire.events import QUEUE, an_event, an_id
+from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
-    from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
     from orbit.mysql.dsn import DSN
@@ -52,20 +49,9 @@ async def orders(receiver: Bench) -> Bench:
     return receiver
 
 
-def store_with(bench: Bench, handler: OnResult) -> AbstractAsyncContextManager[GroupedStore]:
-    """A store that calls this handler."""
-
-    @asynccontextmanager
-    async def opened() -> AsyncIterator[GroupedStore]:
-        lanes = LanePool(bench.dsns.admin, 4, name="test")
-        store = GroupedStore(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
-        try:
-            yield store
-        finally:
-            await store.close(5)
-            await lanes.close()
-
-    return opened()
+def store_with(bench: Bench, handler: OnResult) -> Queue:
+    """A queue whose store calls this handler."""
+    return bench.queue(handler, dsn=bench.dsns.admin)
 
 
 async def counted(bench: Bench) -> dict[str, int]:
@@ -135,10 +121,9 @@ async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench
     holding = asyncio.create_task(lane.run(hold, budget_s=30))
     await asyncio.wait_for(locked.wait(), 30)
     try:
-        async with store_with(orders, unlucky) as store:
-            with pytest.raises(NotCommitted) as error:
-                await store.apply(an_event(1))
-            assert error.value.kind is Kind.RETRY
+        entry = Entry(event=an_event(1), deadline=lease_clock.now() + 30, attempt=1, epoch=1)
+        ((decision, _),) = [one async for one in store_with(orders, unlucky).put([entry])]
+        assert (decision.error.kind, decision.uses_attempt, decision.delay_s) == (Kind.RETRY, False, 1)
     finally:
         release.set()
         await holding

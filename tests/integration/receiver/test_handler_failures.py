@@ -3,20 +3,20 @@
 import asyncio
 import random
 import signal
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from itertools import cycle
+from itertools import cycle, takewhile
 
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
-from orbit.runtime import lease_clock
+from receiver import Receiver
 from receiver.handler.call import call_handler
-from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.settle import settle
+from receiver.inbox.store import Store
+from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import business, moody
@@ -31,7 +31,7 @@ from tests.support.receiver.process import (
     subscribe,
     until_deliveries,
 )
-from tests.support.timeouts import time_out, timing_out
+from tests.support.timeouts import time_limit_runs, time_out, timing_out
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy import MySQLProxy
 
@@ -51,6 +51,22 @@ class Shop:
     def __init__(self, bench, api, platform, variables, ran):
         self.ran = ran
         self.sql, self.api, self.platform, self.variables = bench.sql, api, platform, variables
+        self.dsn, self.subscription_id = bench.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
+
+    async def until(self, condition):
+        return await until_deliveries(self.platform, self.subscription_id, condition, within_s=90)
+
+    async def counted(self):
+        return {row["task_id"]: row["results"] for row in await self.sql("SELECT * FROM orders")}
+
+    async def failed_for_hours(self, count):
+        """Results whose eighth attempt has just failed for a missing table, so that the next is four hours away."""
+        await self.sql("RENAME TABLE orders TO hidden")
+        tasks = await self.results(count)
+        await sql(self.platform, "UPDATE deliveries SET attempts = 7 WHERE subscription_id = %s", self.subscription_id)
+        async with Receiver(variables=self.variables):
+            await self.until(lambda rows: all(row["cause"] for row in rows))
+        return tasks
 
     async def results(self, count, mood=None):
         tasks = []
@@ -70,15 +86,9 @@ class Shop:
     async def stored_at_first_attempt(self, process, tasks):
         tasks = set(tasks)
         await process.logged(outcome("applied"), count=len(tasks), within_s=90)
-        rows = await until_deliveries(
-            self.platform,
-            self.variables["ORBIT_SUBSCRIPTION_ID"],
-            lambda rows: {row["task_id"] for row in rows if row["state"] == "ACKED"} == tasks,
-        )
+        rows = await self.until(lambda rows: {row["task_id"] for row in rows if row["state"] == "ACKED"} == tasks)
         assert {row["attempts"] for row in rows if row["task_id"] in tasks} == {1}
-        assert {row["task_id"]: row["results"] for row in await self.sql("SELECT * FROM orders")} == dict.fromkeys(
-            tasks, 1
-        )
+        assert await self.counted() == dict.fromkeys(tasks, 1)
         assert not list(filter(message("database unavailable"), process.log))
 
     async def quarantine(self, at_least):
@@ -113,12 +123,8 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn, ran):
 @asynccontextmanager
 async def store_with(dsn, handler):
     lanes = LanePool(dsn, 4, name="test")
-    store = GroupedStore(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
-    try:
-        yield store
-    finally:
-        await store.close(0)
-        await lanes.close()
+    async with lanes:
+        yield Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
 
 
 async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(shop):
@@ -142,14 +148,81 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
-@pytest.mark.parametrize("bad", [3, pytest.param(270, marks=pytest.mark.long)], ids=["three", "more than are in hand"])
-async def test_good_events_do_not_wait_behind_failures_in_a_row(shop, bad):
-    await shop.results(bad, "raises")
+@pytest.mark.parametrize(
+    ("bad", "window"), [(20, 4), pytest.param(300, 1000, marks=pytest.mark.long)], ids=["the window", "the receiver"]
+)
+async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, window):
+    await shop.api.http.put(f"/v1/subscriptions/{shop.subscription_id}/window", json={"window": window})
+    failing = await shop.results(bad, "raises")
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
+        await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows))
         await shop.stored_at_first_attempt(process, await shop.results(20))
         await process.logged(message("handler works again"))
-        assert min(bad, 20) <= len(await shop.quarantine(min(bad, 20))) <= bad
+        assert {entry["task_id"] for entry in await shop.quarantine(bad)} == set(failing)
+
+
+async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
+    locked = await shop.results(40)
+    values = ", ".join(f"('{task}', 'new', 0)" for task in locked)
+    await shop.sql(f"INSERT INTO orders (task_id, state, results) VALUES {values}")
+    async with session(shop.dsn) as batch_job, AsyncExitStack() as stack:
+        await batch_job.sql("BEGIN")
+        for task in locked:  # by key, so that no gap is locked
+            await batch_job.sql("UPDATE orders SET state = 'busy' WHERE task_id = %s", task)
+        others = await shop.results(10)
+        process = await stack.enter_async_context(shop.consuming())
+        await process.logged(outcome("applied"), count=len(others))
+        # Each would hold a transaction for two seconds, if it waited until MySQL gives up.
+        before = takewhile(lambda line: line.get("outcome") != "applied", process.log)
+        assert sum(line.get("errno") == 1205 for line in before) <= 8
+        await process.logged(message("event postponed"), count=len(locked))
+        await batch_job.sql("COMMIT")
+        await shop.stored_at_first_attempt(process, locked + others)
+
+
+async def test_a_result_that_fails_once_is_stored_by_its_next_attempt_and_leaves_no_problem(shop):
+    (task,) = await shop.results(1, "fails once")
+    async with shop.consuming() as process:
+        await process.logged(outcome("applied"))
+        (row,) = await shop.until(lambda rows: rows[0]["state"] == "ACKED")
+    assert (row["attempts"], await shop.sql("SELECT task_id, results FROM orders")) == (
+        2,
+        [{"task_id": task, "results": 1}],
+    )
+    assert (await shop.run("status"))[0]["problems"] == []
+
+
+async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop):
+    tasks = await shop.failed_for_hours(5)
+    await shop.sql("RENAME TABLE hidden TO orders")
+    async with shop.consuming():
+        rows = await shop.until(lambda rows: {row["state"] for row in rows} == {"ACKED"})
+    assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
+
+
+async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(shop, monkeypatch):
+    monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
+    tasks = await shop.failed_for_hours(5)
+    subscription = f"/v1/subscriptions/{shop.subscription_id}"
+
+    async def one_round():
+        await time_out(500)
+        await time_limit_runs(500)
+
+    async with Receiver(variables=shop.variables) as running:
+        before = await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})
+        await one_round()
+        assert await shop.until(bool) == before
+        await shop.sql("RENAME TABLE hidden TO orders")
+        await shop.api.http.post(f"{subscription}/pause")
+        await one_round()
+        assert await shop.counted() == {}
+        await shop.api.http.post(f"{subscription}/resume")
+        await one_round()
+        rows = await shop.until(lambda rows: {row["state"] for row in rows} == {"ACKED"})
+        assert await running.problems() == {}
+    assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
 
 
 @pytest.mark.long
@@ -192,20 +265,18 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
     assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
 
-async def test_a_handler_that_fails_for_every_event_is_reported_and_spends_few_attempts(shop):
+async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     shop.variables["RECEIVER_HTTP"] = "127.0.0.1:0"
     await shop.sql("RENAME TABLE orders TO hidden")
-    await shop.results(2, "raises")
+    await shop.results(3)
     async with shop.consuming() as process:
-        await process.logged(outcome("handler_failed"), count=2)
-        tasks = await shop.results(8)
-        await process.logged(outcome("handler_failed"), count=2 + 2 * len(tasks))
+        await process.logged(message("handler fails for every event"))
+        await shop.until(lambda rows: all(row["cause"] for row in rows))
+        await shop.quarantine(3)
         (monitoring,) = await process.logged(message("monitoring"))
         (status,) = await shop.run(f"status --http {monitoring['address']}")
-        (problem,) = [one for one in status["problems"] if one.startswith("receiver: handler:")]
-        assert f"1146 at {business.__file__}:" in problem
-        await shop.sql("RENAME TABLE hidden TO orders")
-        await shop.stored_at_first_attempt(process, tasks)
+    (problem,) = [one for one in status["problems"] if "every event" in one]
+    assert f"1146 at {business.__file__}:" in problem
 
 
 async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
@@ -221,10 +292,9 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
         if not errors:
             await transaction.execute("SELECT SLEEP(0.01)")
 
-    async with store_with(tables.dsns.admin, count) as store:
-        until = lease_clock.now() + 30
-        await asyncio.gather(*(settle(store, one, lease_until=until, draining=asyncio.Event()) for one in events))
-        assert store.tally.alone_after_group < len(events) / 4
+    queue = tables.queue(count, dsn=tables.dsns.admin)
+    await asyncio.gather(*map(queue.apply, events))
+    assert queue.tally.alone_after_group < len(events) / 4
     assert any("1213" in one for one in errors)
     assert await tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
 

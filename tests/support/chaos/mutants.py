@@ -21,15 +21,13 @@ from orbit.mysql.errors import CommitUnconfirmed, NotCommitted, Stage, classify
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume
 from receiver.consume import run as consume
-from receiver.consume.deliveries import Receiver
-from receiver.inbox.groups import GroupedStore
+from receiver.consume.deliveries import DeliveryHandler
 from receiver.inbox.outcome import Applied
-from receiver.inbox.policy import CALL_S
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import INSERT_INBOX, SELECT_RECORDED
 from receiver.inbox.store import Store
 from receiver.settings import load_consume, load_dsn
-from receiver.setup import startup
+from receiver.setup import probe
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -70,17 +68,24 @@ def _end_limits() -> None:
         limit.reschedule(0)
 
 
-class HandWritten(GroupedStore):
+class HandWritten(Store):
     """One transaction and one connection for each event. It is for tasks with one event each."""
-
-    apply_set = Store.apply_set
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._dsn = load_dsn(os.environ)
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
-        record = record_of(event, **self._scope)
+    async def apply_group(self, events, deadline, calls):
+        verdicts = []
+        for event in events:
+            try:
+                verdicts.append(await self.apply(event))
+            except (CommitUnconfirmed, NotCommitted) as error:
+                verdicts.append(error)
+        return verdicts
+
+    async def apply(self, event: Event) -> Applied:
+        record = record_of(event, **self.scope)
         try:
             async with _time_limit():
                 return await asyncio.to_thread(self.transaction, record)
@@ -133,7 +138,7 @@ class HandWritten(GroupedStore):
 class AcknowledgesBeforeCommit(HandWritten):
     """Answers at once, and stores the event in the background."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
+    async def apply(self, event: Event) -> Applied:
         self._later = asyncio.create_task(super().apply(event))
         return FIRST
 
@@ -141,16 +146,16 @@ class AcknowledgesBeforeCommit(HandWritten):
 class LooksAfterCommit(HandWritten):
     """After a COMMIT without an answer, asks with a SELECT whether the event is new."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
+    async def apply(self, event: Event) -> Applied:
         self._new = False
         try:
             return await super().apply(event)
         except CommitUnconfirmed:
-            if await asyncio.to_thread(self.found, record_of(event, **self._scope)):
+            if await asyncio.to_thread(self.found, record_of(event, **self.scope)):
                 return DUPLICATE
         self._new = True
         _log.info("rolled back, so once more", event_id=event.event_id)
-        return await asyncio.to_thread(self.transaction, record_of(event, **self._scope))
+        return await asyncio.to_thread(self.transaction, record_of(event, **self.scope))
 
     def found(self, record: Record) -> bool:
         connection = self.connect()
@@ -174,10 +179,10 @@ class RepeatsTheStatement(HandWritten):
 class KnowsOneException(HandWritten):
     """Repeats after an OperationalError. It takes every other exception for a bad event, and skips it."""
 
-    async def apply(self, event: Event, *, budget_s: float = CALL_S, alone: bool = False) -> Applied:
+    async def apply(self, event: Event) -> Applied:
         try:
             async with _time_limit():
-                return await asyncio.to_thread(self.transaction, record_of(event, **self._scope))
+                return await asyncio.to_thread(self.transaction, record_of(event, **self.scope))
         except pymysql.OperationalError as error:
             raise self.failure(error) from None
         except Exception as error:  # noqa: BLE001 - the mistake
@@ -200,7 +205,7 @@ class StoresNoEvent(HandWritten):
         return True
 
 
-class DropsRedelivered(Receiver):
+class DropsRedelivered(DeliveryHandler):
     """Takes an event that is delivered again for one that is known."""
 
     async def __call__(self, deliveries, end):
@@ -217,15 +222,16 @@ def main() -> None:
     """Run the receiver that the command line names."""
     configure_logging()
     signal.signal(signal.SIGUSR1, lambda *_: asyncio.get_running_loop().call_soon_threadsafe(_end_limits))
-    store: type[GroupedStore] = HandWritten
+    store: type[Store] = HandWritten
     match sys.argv[1]:
         case "drops-redelivered":
-            vars(consume).update(Receiver=DropsRedelivered)
+            vars(consume).update(DeliveryHandler=DropsRedelivered)
         case "unchecked-tables":
-            vars(startup).update(check_at_start=_no_check)
+            vars(probe).update(check_at_start=_no_check)
         case name:
             store = STORES[name]
-    run_consume(load_consume(os.environ), store)
+    vars(consume).update(Store=store)
+    run_consume(load_consume(os.environ))
 
 
 STORES: Final[dict[str, type[HandWritten]]] = {

@@ -16,7 +16,7 @@ _RECEIVER = "tests/integration/receiver"
 CHOSEN = {
     "tests/faults/commit/test_store.py": "RST-0 or under_eight or never_reached or is_held or held_longer",
     f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
-    f"{_RECEIVER}/inbox/test_prove_commit.py": "no_answer",
+    f"{_RECEIVER}/setup/test_probe.py": "no_answer",
     f"{_RECEIVER}/quarantine/test_rows.py": "refused_again or stays_discarded",
     f"{_RECEIVER}/test_handler.py": "handled_once or rolls_back or others_hold or consumer_calls",
     f"{_RECEIVER}/test_handler_sql.py": "with_sqlalchemy or lost_connection",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,9 +13,12 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
-from receiver.inbox.groups import GroupedStore
+from orbit.runtime import lease_clock
+from receiver.handler.call import call_handler
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.setup.install import init
+from receiver.setup.probe import Probe
 from tests.support.database import admin
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.company import STRANGER, InCompany
@@ -40,10 +44,17 @@ _WAITING = """
 """
 
 
+class Queue(InboxQueue):
+    """A queue whose events have more time than any test waits."""
+
+    async def apply(self, event):
+        return await super().apply(event, deadline=lease_clock.now() + 3600)
+
+
 class Bench:
     """One receiver database with its tables. At the end, it closes everything that was opened through it.
 
-    `kind` is the class of its stores: `Store`, or one that groups events.
+    `kind` is the class of its stores: `Store`, or one that adds another event to each transaction.
     """
 
     def __init__(self, dsns: ReceiverDSNs, stack: AsyncExitStack) -> None:
@@ -66,13 +77,20 @@ class Bench:
         times: LaneTimes = DEFAULT_TIMES,
     ) -> Store:
         """A new store with its own connections."""
-        if not issubclass(self.kind, GroupedStore):
-            return self.kind(self.lane(dsn, times=times), consumer_name=consumer_name, queue_id=queue_id)
-        lanes = LanePool(dsn or self.dsns.run, 2, times, name="test")
+        return self.kind(self.lane(dsn, times=times), consumer_name=consumer_name, queue_id=queue_id)
+
+    def queue(self, handler=None, *, dsn: DSN | None = None, times: LaneTimes = DEFAULT_TIMES, **options: Any) -> Queue:
+        """A new queue with its store and its own connections."""
+        lanes = LanePool(dsn or self.dsns.run, 4, times, name="test")
         self._stack.push_async_callback(lanes.close)
-        store = self.kind(lanes, consumer_name=consumer_name, queue_id=queue_id)
-        self._stack.push_async_callback(store.close, within_s=0)
-        return store
+        on_result = None if handler is None else partial(call_handler, handler)
+        queue = Queue(Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=on_result), lanes.size, **options)
+        self._stack.push_async_exit(queue)
+        return queue
+
+    def probe(self, *, dsn: DSN | None = None, times: LaneTimes = DEFAULT_TIMES) -> Probe:
+        """A new probe with its own connection."""
+        return Probe(self.lane(dsn, times=times), consumer_name=NAME, queue_id=QUEUE)
 
     async def sql(self, text: str, *values: Any) -> list[dict[str, Any]]:
         """Run a statement as the administrator on a separate connection, commit it, and return its rows."""

@@ -24,6 +24,7 @@ STATEMENTS = {
     "hangs in SQL": "WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 600)"
     " SELECT SUM(SLEEP(0.1)) FROM r",
 }
+_failed = set()
 
 
 async def on_result(transaction, event):
@@ -31,6 +32,11 @@ async def on_result(transaction, event):
     for (mood,) in await transaction.fetch("SELECT mood FROM moods WHERE task_id = :id", {"id": event.task_id}):
         if mood == "raises":
             raise KeyError("secret")
+        if mood == "fails once":
+            if event.task_id in _failed:
+                return
+            _failed.add(event.task_id)
+            raise LookupError
         if mood == "hangs":
             await asyncio.Event().wait()
         await transaction.execute(STATEMENTS[mood])

@@ -21,48 +21,54 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume, run_demo
+from receiver.consume import demo, run
 from receiver.consume.demo import Demo
-from receiver.inbox.groups import GroupedStore
-from receiver.inbox.policy import CALL_S
+from receiver.inbox.queue import InboxQueue
+from receiver.inbox.store import CALL_S, Store
 from receiver.settings import load, load_consume
 
 _log = get_logger("tests.point")
 
 
-class HoldAfterCommit(GroupedStore):
+class HoldAfterCommit(InboxQueue):
     """Logs that the events are committed, and never says so."""
 
-    async def apply_set(self, events, decided, **terms):
-        def hold(positions, verdict):
-            assert not isinstance(verdict, Exception)
-            for one in positions:
-                _log.info("held after commit", event_id=events[one].event_id, grouped=self.tally.largest)
-
-        await super().apply_set(events, hold, **terms)
+    async def put(self, entries):
+        async for decision, decided in super().put(entries):
+            assert decision.applied
+            for one in decided:
+                _log.info("held after commit", event_id=one.event.event_id, grouped=self.tally.largest)
         await asyncio.Event().wait()
+        yield
 
 
-class Gated(GroupedStore):
-    """Logs the events of a transaction, and waits for the file of the first."""
+class OneByOne(InboxQueue):
+    """Gives each event a transaction of its own."""
 
-    async def _store(self, records, deadline, calls):
-        for record in records:
-            _log.info("at the gate", event_id=record.event_id)
-        while not Path(os.environ["GATE"], records[0].event_id).exists():
+    def put(self, entries):
+        for one in entries:
+            one.largest_group = 1
+        return super().put(entries)
+
+
+class Gated(Store):
+    """Logs the event of a transaction, and waits for its file."""
+
+    async def apply_group(self, events, deadline, calls):
+        (event,) = events
+        _log.info("at the gate", event_id=event.event_id)
+        while not Path(os.environ["GATE"], event.event_id).exists():
             await asyncio.sleep(0.02)
-        return await super()._store(records, asyncio.get_running_loop().time() + CALL_S, calls)
-
-    async def apply_set(self, events, decided, **terms):
-        await super().apply_set(events, decided, **terms | {"alone": True})
+        return await super().apply_group(events, asyncio.get_running_loop().time() + CALL_S, calls)
 
 
-class Deadly(GroupedStore):
+class Deadly(InboxQueue):
     """Kills the process when it gets one task's event."""
 
-    async def apply_set(self, events, decided, **terms):
-        if any(event.task_id == os.environ["DEADLY"] for event in events):
+    def put(self, entries):
+        if any(one.event.task_id == os.environ["DEADLY"] for one in entries):
             os.kill(os.getpid(), signal.SIGKILL)
-        await super().apply_set(events, decided, **terms)
+        return super().put(entries)
 
 
 class WithStranger(Demo):
@@ -86,15 +92,18 @@ def main() -> None:
     configure_logging()
     match sys.argv[1]:
         case "hold-after-commit":
-            run_consume(load_consume(os.environ), HoldAfterCommit)
+            run.InboxQueue = HoldAfterCommit
         case "gate":
-            run_consume(load_consume(os.environ), Gated)
+            run.InboxQueue, run.Store = OneByOne, Gated
         case "deadly":
-            run_consume(load_consume(os.environ), Deadly)
+            run.InboxQueue = Deadly
         case "stranger":
-            run_demo(load(os.environ), WithStranger)
+            demo.Demo = WithStranger
+            run_demo(load(os.environ))
+            return
         case other:
             raise SystemExit(f"no point {other}")
+    run_consume(load_consume(os.environ))
 
 
 run_command(main, drains=True)

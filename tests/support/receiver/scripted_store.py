@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from receiver.inbox.store import Store
 
 if TYPE_CHECKING:
-    from orbit.protocol.events.event import Event
     from receiver.inbox.outcome import Applied
 
 DOUBT = CommitUnconfirmed(2013, 7)
@@ -24,25 +23,21 @@ TOO_LONG = NotCommitted(1406, Kind.DATA, Stage.WORKING)
 
 
 class Scripted:
-    """Answers each call with the next entry, and keeps the budgets of the calls. Without an entry, it waits for
-    ever."""
+    """Answers each transaction with the next entry. Without one, it waits for ever. `groups` has their event ids."""
 
-    apply_set = Store.apply_set
+    on_result = None
 
     def __init__(self, *answers: Applied | Exception) -> None:
         self._answers = list(answers)
+        self.groups: list[list[str]] = []
         self.budgets: list[float] = []
-        self.alone: list[bool] = []
-        self.unconfirmed = 0
-        self.has_handler = False
 
-    async def apply(self, event: Event, *, budget_s: float, alone: bool = False) -> Applied:
-        self.budgets.append(budget_s)
-        self.alone.append(alone)
+    async def apply_group(self, events, deadline, calls):
+        self.groups.append([one.event_id for one in events])
+        self.budgets.append(deadline - asyncio.get_running_loop().time())
         if not self._answers:
             await asyncio.Event().wait()
         answer = self._answers.pop(0)
         if isinstance(answer, Exception):
-            self.unconfirmed += isinstance(answer, CommitUnconfirmed)
-            raise answer
-        return answer
+            raise copy.copy(answer)
+        return [answer] * len(events)

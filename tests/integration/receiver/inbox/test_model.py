@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import EventConflict, VersionConflict
 from tests.support.receiver.bench import Bench, bench
 from tests.support.wire.events import an_event, an_id
@@ -91,9 +90,7 @@ async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alon
     dice = random.Random(seed)
     model = Model()
     met: set[str] = set()
-    receiver.kind = GroupedStore
-    store = receiver.store()
-    assert isinstance(store, GroupedStore)
+    store = receiver.queue()
     for step in range(60):
         size = dice.choice([1, 2, 3, 8, 20])
         # Mostly new events, so that many groups succeed as a whole.

@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
+from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
 from orbit.runtime.monitor import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
+from receiver.inbox.health import Health
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
-from receiver.observe.outage import Outage
 from receiver.observe.tally import Tally
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
@@ -119,16 +120,16 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             quarantine=(quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=QUEUE)),
             keeper=Keeper(quarantine),
             lanes=lanes,
-            outage=Outage(),
+            database=(health := Health()),
             tally=tally,
             draining=asyncio.Event(),
         )
         stack.push_async_callback(monitor.close)
         await store.apply(an_event(1))
         for number in (1, 2):
-            tally.doubt(an_id(number))
+            health.unconfirmed(an_event(number), CommitUnconfirmed(None, number))
         metrics = Scraped((await monitor.metrics()).body.decode())
-    assert tally.in_doubt(10) == [an_id(2)]
+    assert list(health.in_doubt) == [an_id(2)]
     assert metrics["receiver_unconfirmed_events"] == 1
     assert metrics["receiver_oldest_unconfirmed_seconds"] > 0
 

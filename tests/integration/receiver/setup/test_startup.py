@@ -9,7 +9,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import NotCommitted
-from receiver.inbox.groups import GroupedStore
 from receiver.setup.startup import DatabaseRefused, check_again, check_at_start
 from tests.support.database.servers import receiver_accounts
 from tests.support.receiver.bench import Bench, bench
@@ -87,7 +86,7 @@ async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiv
     await receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
     await receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
     await check_again(receiver.lane())
-    await receiver.store().rehearse()
+    await receiver.probe().rehearse()
     with capture_logs() as logs:
         await check_at_start(receiver.lane(receiver.dsns.admin))
     (line,) = logs
@@ -115,7 +114,7 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
 
 
 async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(receiver: Bench) -> None:
-    await receiver.store().rehearse()
+    await receiver.probe().rehearse()
     assert await receiver.inbox() == await receiver.views() == []
 
 
@@ -132,7 +131,7 @@ async def test_a_rehearsal_meets_whatever_an_event_would_meet(receiver: Bench, c
     run = receiver.dsns.run
     await receiver.sql(change.format(database=run.database, user=run.user))
     with pytest.raises(NotCommitted) as raised:
-        await receiver.store().rehearse()
+        await receiver.probe().rehearse()
     assert raised.value.errno == errno
 
 
@@ -143,10 +142,9 @@ async def test_a_rehearsal_sends_each_statement_of_an_event_alone_and_in_a_group
         return {row["DIGEST_TEXT"] for row in rows if "`receiver_" in row["DIGEST_TEXT"]}
 
     await receiver.sql("TRUNCATE performance_schema.events_statements_summary_by_digest")
-    await receiver.store().rehearse()
+    await receiver.probe().rehearse()
     rehearsed = await shapes()
-    receiver.kind = GroupedStore
-    store = receiver.store()
+    store = receiver.queue()
     await asyncio.gather(*(store.apply(an_event(number, task_id=an_id(number, kind="f"))) for number in (1, 2)))
     for number, version in ((3, 2), (4, 1), (4, 1)):
         await store.apply(an_event(number, version=version))

@@ -56,7 +56,7 @@ async def test_a_signal_gives_the_handlers_ten_seconds_less_what_closing_takes()
         raise AssertionError
 
     async with asyncio.timeout(10):
-        await _run(cast("EventConsumer", consumer), watch(), shutdown)
+        await _run(cast("EventConsumer", consumer), [watch()], shutdown)
 
     assert consumer.limits == [10.0 - CLOSE_S]
     assert 0 < CLOSE_S <= 2

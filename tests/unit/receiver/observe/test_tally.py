@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from receiver.inbox.outcome import Applied, Outcome
-from receiver.observe.tally import IN_DOUBT_MAX, REFUSED_MAX, Periods, Tally, Totals
-from tests.support.wire.events import an_event, an_id
+from receiver.observe.tally import Periods, Tally, Totals
+from tests.support.wire.events import an_event
 
 
 def test_the_age_of_an_event_ends_with_its_first_commit() -> None:
@@ -23,26 +23,6 @@ def test_the_age_of_an_event_ends_with_its_first_commit() -> None:
     assert tally.last_applied == pytest.approx(time.time(), abs=60)
     assert tally.ages.total == pytest.approx(200, abs=60)
     assert (sum(tally.ages.counts), sum(tally.durations.counts)) == (2, 3)
-
-
-def test_an_event_is_in_doubt_until_its_outcome_is_known() -> None:
-    tally = Tally()
-    assert (tally.doubts, tally.oldest_doubt_s) == (0, 0)
-    for number in (1, 2, 1):
-        tally.doubt(an_id(number))
-    assert tally.in_doubt(1) == [an_id(1)]
-    assert tally.doubts == 2
-    assert tally.oldest_doubt_s > 0
-    tally.stored(an_event(1), Applied(applied=True, duplicate=True), time.monotonic())
-    tally.settled(an_id(2), an_id(3))
-    assert (tally.doubts, tally.oldest_doubt_s) == (0, 0)
-
-
-def test_events_in_doubt_are_limited() -> None:
-    tally = Tally()
-    for number in range(IN_DOUBT_MAX + 10):
-        tally.doubt(an_id(number))
-    assert tally.doubts == IN_DOUBT_MAX
 
 
 def test_periods_end_with_the_present_one() -> None:
@@ -64,17 +44,14 @@ def test_events_are_counted_by_time() -> None:
         assert [sum(part) for part in zip(*counts, strict=True)] == [3, 2]
 
 
-def test_a_refused_event_is_remembered_until_it_is_stored() -> None:
+def test_only_new_events_show_that_the_handler_fails_for_all_and_only_a_handled_one_that_it_works() -> None:
     tally = Tally()
-    for number in (1, 2, 1):
-        tally.refuse(an_id(number), None, Outcome.INVALID, f"reason {number}")
-    assert [(one.event_id, one.times) for one in tally.refused.values()] == [(an_id(2), 1), (an_id(1), 2)]
-    tally.stored(an_event(1), Applied(applied=True, duplicate=False), time.monotonic())
-    assert list(tally.refused) == [an_id(2)]
-    tally.refuse(an_id(3), None, Outcome.HANDLER_FAILED, "reason")
-    # A conflict is about an event that the inbox has. But if it has this one, the handler works.
-    tally.recorded(an_id(2), an_id(3))
-    assert list(tally.refused) == [an_id(2)]
-    for number in range(2 * REFUSED_MAX):
-        tally.refuse(an_id(number), None, Outcome.INVALID, "reason")
-    assert len(tally.refused) == REFUSED_MAX
+    for new in (True, True, False, False):
+        tally.handler_failed("KeyError", new=new)
+    assert tally.handler_failure is None
+    tally.handler_failed("KeyError", new=True)
+    tally.stored(an_event(1), Applied(applied=True, duplicate=True), time.monotonic())
+    assert tally.handler_failure == "KeyError"
+    tally.stored(an_event(2), Applied(applied=True, duplicate=False), time.monotonic())
+    tally.handler_failed("KeyError", new=True)
+    assert tally.handler_failure is None

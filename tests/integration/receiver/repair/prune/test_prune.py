@@ -12,7 +12,6 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from receiver.inbox import event_sql
-from receiver.inbox.groups import GroupedStore
 from receiver.inbox.outcome import Applied, EventConflict
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.retry import retry
@@ -190,7 +189,6 @@ async def test_pruning_while_events_arrive_again_and_again(
 ) -> None:
     """Each event arrives twice, in any order, while results are removed in small batches. Each is applied once."""
     monkeypatch.setattr(module, "BATCH", 5)
-    receiver.kind = GroupedStore
     tasks, versions = 40, 3
     events = [
         an_event(versions * task + version, task_id=an_id(task, kind="c"), version=version + 1, result="x" * 99)
@@ -202,7 +200,7 @@ async def test_pruning_while_events_arrive_again_and_again(
     outcomes: list[Applied] = []
 
     async def write() -> None:
-        store = receiver.store()
+        store = receiver.queue()
         outcomes.extend([await store.apply(event) for event in waiting])
 
     removed = 0

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from receiver.inbox.groups import GroupedStore
-from receiver.inbox.settle import settle
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.reading import LARGE, PAGE, Reader
 from receiver.repair.verify.rebuild import rebuild
@@ -20,7 +17,6 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.inbox.store import Store
     from tests.support.receiver.bench import Bench
 
 SCOPE = Scope(NAME, QUEUE)
@@ -172,7 +168,6 @@ DAMAGE = "UPDATE receiver_task_views SET task_version = task_version + 9, state 
 
 async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repairs_everything(receiver: Bench) -> None:
     """Events of one task come in any order, some at the same time, and both commands read again and again."""
-    receiver.kind = GroupedStore
     tasks, versions = 60, 6
     events = [
         an_event(versions * task + version, task_id=an_id(task, kind="c"), version=version + 1)
@@ -180,14 +175,14 @@ async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repai
         for version in range(versions)
     ]
     random.Random(1).shuffle(events)
-    stores = [receiver.store() for _ in range(8)]
+    stores = [receiver.queue() for _ in range(8)]
 
     async def write(some: list[Event]) -> None:
         waiting = iter(some)
 
-        async def one(store: Store) -> None:
+        async def one(queue) -> None:
             for event in waiting:
-                await settle(store, event, lease_until=time.monotonic() + 60, draining=asyncio.Event())
+                await queue.apply(event)
 
         await asyncio.gather(*map(one, stores))
 

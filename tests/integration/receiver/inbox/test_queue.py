@@ -6,8 +6,10 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from receiver.inbox.groups import GroupedStore
+from orbit.runtime import lease_clock
+from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
+from receiver.inbox.queue import Entry
 from tests.support.receiver.bench import PATIENT
 from tests.support.wire.events import an_event, an_id
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -15,19 +17,16 @@ from toxiproxy.mysql.proxy import MySQLProxy
 if TYPE_CHECKING:
     from orbit.mysql.times import LaneTimes
     from orbit.protocol.events.event import Event
-    from tests.support.receiver.bench import Bench
+    from tests.support.receiver.bench import Bench, Queue
 
 FIRST = Applied(applied=True, duplicate=False)
 KNOWN = Applied(applied=True, duplicate=True)
 SIZE = 8
 
 
-def grouped(receiver: Bench, proxy: MySQLProxy | None = None, times: LaneTimes = PATIENT) -> GroupedStore:
-    receiver.kind = GroupedStore
-    dsn = receiver.dsns.run
-    store = receiver.store(dsn=dsn if proxy is None else dsn.with_host("127.0.0.1", proxy.port), times=times)
-    assert isinstance(store, GroupedStore)
-    return store
+def grouped(receiver: Bench, proxy: MySQLProxy | None = None, times: LaneTimes = PATIENT) -> Queue:
+    dsn = receiver.dsns.run if proxy is None else receiver.dsns.run.with_host("127.0.0.1", proxy.port)
+    return receiver.queue(dsn=dsn, times=times, budget_s=60)
 
 
 def events(start: int, count: int = SIZE, *, version: int = 1) -> list[Event]:
@@ -38,14 +37,18 @@ def events(start: int, count: int = SIZE, *, version: int = 1) -> list[Event]:
     ]
 
 
-async def apply_all(store: GroupedStore, given: list[Event]) -> list[Applied]:
+async def apply_all(store: Queue, given: list[Event]) -> list[Applied]:
     return await asyncio.gather(*(store.apply(event) for event in given))
 
 
-async def apply_set(store, given):
-    verdicts = {}
-    await store.apply_set(given, lambda positions, verdict: verdicts.update(dict.fromkeys(positions, verdict)))
-    return [verdicts[position] for position in range(len(given))]
+async def decide_set(queue, given, **lease):
+    entries = [Entry(event=one, deadline=lease_clock.now() + 600, **lease) for one in given]
+    decisions = {one: decision async for decision, decided in queue.put(entries) for one in decided}
+    return [decisions[one] for one in entries]
+
+
+async def apply_set(queue, given):
+    return [one.applied if isinstance(one, Acknowledge) else one.error for one in await decide_set(queue, given)]
 
 
 async def test_a_set_is_one_transaction_also_with_known_stale_and_conflicting_events(receiver):
@@ -53,7 +56,7 @@ async def test_a_set_is_one_transaction_also_with_known_stale_and_conflicting_ev
         store = grouped(receiver, proxy)
         first = events(0, 200, version=2)
         assert await apply_set(store, first) == [FIRST] * 200
-        await store.recorded([])  # opens the second connection
+        await store.apply(first[0])  # opens the connection for queries
         odd = [
             first[0],
             an_event(900, version=1, task_id=first[1].task_id),
@@ -96,7 +99,7 @@ async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(re
     await store.apply(locked)
     async with receiver.locked_views():
         newer = an_event(50, version=2, task_id=locked.task_id)
-        answers = await asyncio.gather(*(store.apply(one) for one in [newer, *events(10)]), return_exceptions=True)
-    assert answers[1:] == [FIRST] * SIZE
-    assert "errno=1205 kind=retry" in str(answers[0])
-    assert await store.apply(newer, alone=True) == FIRST
+        released, *others = await decide_set(store, [newer, *events(10)], attempt=1, epoch=1)
+    assert others == [Acknowledge(FIRST)] * SIZE
+    assert (released.error.errno, released.uses_attempt, released.delay_s) == (1205, False, 1)
+    assert await store.apply(newer) == FIRST
