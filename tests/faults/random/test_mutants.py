@@ -16,7 +16,6 @@ import pytest
 
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import EventType
-from receiver.inbox.groups import GroupedStore
 from tests.support.chaos import look
 from tests.support.chaos.checker import doubt_ends_its_connection, only_whole_transactions_are_committed, violations
 from tests.support.chaos.history import History, Snapshot, connections_of
@@ -239,10 +238,9 @@ async def test_without_a_mistake_the_same_faults_violate_nothing(start: Callable
 
 
 async def test_a_group_sends_nothing_that_the_checker_takes_for_a_mistake(receiver: Bench) -> None:
-    receiver.kind = GroupedStore
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(4)]
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
-        store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
+        store = receiver.queue(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))
         for given, known in ((events[:2], 0), (events, 2), (events, 4)):
             answers = await asyncio.gather(*(store.apply(event) for event in given))
             assert sum(answer.duplicate for answer in answers) == known

@@ -15,7 +15,7 @@ from orbit.server.records.task_reads import BY_KEY
 from receiver.inbox.event_sql import KEY_INDEX, KEYED
 from receiver.settings import load_consume
 from receiver.testing import QUEUE_ID, apply, make_event
-from tests.integration.receiver.page.test_views import Scene
+from tests.integration.receiver.observe.page.test_views import Scene
 from tests.integration.server.web.pages.test_views import served
 from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows

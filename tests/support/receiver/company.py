@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import itertools
 
+from orbit.mysql.errors import NotCommitted
 from receiver.inbox.outcome import Applied
+from receiver.inbox.statements import NOT_NEWER
 from receiver.inbox.store import Store
 from tests.support.wire.events import an_event, an_id
 
@@ -23,7 +25,13 @@ class InCompany(Store):
     async def apply_group(self, events, deadline, calls):
         name = an_id(next(self._numbers), kind="f")
         other = an_event(event_id=name, task_id=name, queue_id=self.scope["queue_id"])
-        *verdicts, others = await super().apply_group([*events, other], deadline, calls)
+        try:
+            *verdicts, others = await super().apply_group([*events, other], deadline, calls)
+        except NotCommitted as error:
+            if error.errno != NOT_NEWER:
+                raise
+            # A key that a test has added refuses the two together. The queue would then store each alone.
+            return await super().apply_group(events, deadline, calls)
         assert others == FIRST
         return verdicts
 
