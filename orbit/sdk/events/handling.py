@@ -79,18 +79,11 @@ class RetryLater(Exception):
     def __init__(self, delay_s: float, *, started: bool = True, cause: str | None = None) -> None:
         """A delay outside the possible range becomes the nearest possible one. Raises ValueError for NaN."""
         super().__init__(delay_s)
-        if math.isnan(delay_s):
-            raise ValueError("delay_s: must be a number")
         self.delay_s = min(max(delay_s, 0), DELAY_MAX_MS / 1000)
+        if math.isnan(self.delay_s):
+            raise ValueError("delay_s: must be a number")
         self.started = started
         self.cause = None if cause is None else as_cause(str(cause))
-
-
-class Postponed(RetryLater):
-    """A plain give-back."""
-
-    def __init__(self) -> None:
-        super().__init__(0, started=False)
 
 
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]

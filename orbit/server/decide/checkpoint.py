@@ -37,8 +37,9 @@ def resumed(checkpoint: Checkpoint, still_open: int, most: int) -> Checkpoint:
 
 def naming(still_open: Sequence[int], mark: int | None, most: int) -> tuple[int, ...]:
     """Return `open` for these ascending numbers, with at most `most` entries. `mark` is that of the last checkpoint."""
+    room = max(0, most - 2)
     if mark is None:
         if len(still_open) <= most:
             return tuple(still_open)
-        mark = still_open[most - 2]
-    return (*(number for number in still_open[: most - 2] if number < mark), mark, 0)
+        mark = still_open[room]
+    return (*(number for number in still_open[:room] if number < mark), mark, 0)

@@ -294,6 +294,23 @@ GRANT: Final = compile_statement(
     .values({_D.state: bindparam("new_state"), _D.attempt_budget: bindparam("budget"), _D.updated_at: NOW})
 )
 
+RETRY: Final = Statement(
+    f"""
+    UPDATE deliveries FORCE INDEX (PRIMARY)
+    SET state = 'PENDING', attempts = attempts - (spent = {Spent.DELAYED}), cause = NULL,
+        lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)), updated_at = UTC_TIMESTAMP(6)
+    WHERE delivery_no IN (%s) AND state IN ('LEASED', 'PENDING') AND spent >= {Spent.DELAYED}
+        AND cause = COALESCE(%s, cause)
+    """,  # noqa: S608 - made of constants
+    ("delivery_nos", "cause"),
+)
+"""Make those due that wait after a release with a delay, with this cause or, for NULL, with any.
+
+Removing the cause ensures that the attempt is returned only once. `spent` stays, so that a consumer that repeats its
+release gets the same answer.
+"""
+
+
 # Looking.
 _SHOWN: Final = (
     _D.delivery_no,

@@ -1,4 +1,4 @@
-"""The SQL to count deliveries by the cause of their last failure, and to make the waiting ones due."""
+"""The SQL to count deliveries by the cause of their last failure, and to find those that wait for a retry."""
 # ruff: noqa: S608 - only constants are put into the texts
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.failures import FailureGroup, Failures
-from orbit.server.decide.delivery import Phase, Spent
+from orbit.server.decide.delivery import Phase
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -45,22 +45,6 @@ WAITING: Final = Statement(
     (*("subscription_id", "after", "page") * 2, "page"),
 )
 """A page of the deliveries that wait for a retry, without locks."""
-
-RETRY: Final = Statement(
-    f"""
-    UPDATE deliveries FORCE INDEX (PRIMARY)
-    SET state = 'PENDING', attempts = attempts - (spent = {Spent.DELAYED}), cause = NULL,
-        lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)), updated_at = UTC_TIMESTAMP(6)
-    WHERE delivery_no IN (%s) AND state IN ('LEASED', 'PENDING') AND spent >= {Spent.DELAYED}
-        AND cause = COALESCE(%s, cause)
-    """,
-    ("delivery_nos", "cause"),
-)
-"""Make those due that still wait, with this cause or, for NULL, with any.
-
-Removing the cause ensures that the attempt is returned only once. `spent` stays, so that a consumer that repeats its
-release gets the same answer.
-"""
 
 
 async def read_failures(tx: Transaction, subscription_id: str) -> Failures:

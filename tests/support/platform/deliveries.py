@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.events.delays import Delay
     from orbit.server.services.access import Caller
 
 BUDGET_S = 10.0
@@ -130,9 +131,11 @@ class Shop:
         assert not self.remembers or answer.refused == tuple(one for one in verdicts if one.code)
         return list(verdicts)
 
-    async def release(self, subscription_id: str, *proofs: Proof, started: bool) -> list[Verdict]:
+    async def release(
+        self, subscription_id: str, *proofs: Proof, started: bool, delay: Delay | None = None
+    ) -> list[Verdict]:
         """Release all of these, started or not."""
-        items = tuple(Released(proof=one, started=started) for one in proofs)
+        items = tuple(Released(proof=one, started=started, delay=delay) for one in proofs)
         return list((await deliveries.release(self.platform, subscription_id, Release(deliveries=items))).verdicts)
 
     async def rows(self, subscription_id: str) -> list[Row]:

@@ -19,6 +19,7 @@ from websockets.http11 import Request, Response
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.events import frames as event_frames
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.verdicts import Disposition, Verdict, Verdicts
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
@@ -57,6 +58,8 @@ class Delivery:
     receipts: int = 0
     """How often an ACK changed it. More than once would be an error in the platform."""
     lease_s: float = LEASE_S
+    delay: Delay | None = None
+    """From the release of its newest lease. It then stays LEASED until the test calls `lapse`."""
 
 
 class FakeOrbit(FakePeer):
@@ -69,6 +72,8 @@ class FakeOrbit(FakePeer):
         self.welcome_queue: str | None = None
         self.renewable_s: int | None = 3_600
         """None for a platform from before `event.renew`."""
+        self.delays = True
+        """False for a platform from before releases with a delay."""
         self.deliveries: dict[str, Delivery] = {}
         self.lookups = 0
         self.refuse_lookups: deque[Refusal] = deque()
@@ -153,7 +158,7 @@ class _Connection(FakeConnection):
         delivery.state = "LEASED"
         delivery.epoch += 1
         delivery.attempts += 1
-        delivery.secret = Secret.new()
+        delivery.secret, delivery.delay = Secret.new(), None
         self.outstanding.add(delivery.delivery_id)
         now = datetime.now(UTC)
         body = event_frames.Delivery(
@@ -199,6 +204,7 @@ class _Connection(FakeConnection):
             sequence=sequence,
             capacity=self.capacity,
             renewable_s=self.orbit.renewable_s,
+            delays=self.orbit.delays,
         )
 
     def _acknowledge(self, proof: event_frames.Proof) -> Verdict:
@@ -224,9 +230,11 @@ class _Connection(FakeConnection):
         if released.proof.epoch != delivery.epoch:
             return _verdict(released.proof, Disposition.REFUSED, code=ErrorCode.STALE_EPOCH)
         self.outstanding.discard(delivery.delivery_id)
-        if not released.started and delivery.state == "LEASED":
-            delivery.state = "PENDING"
-            delivery.attempts -= 1
+        if delivery.state == "LEASED" and delivery.delay is None:
+            delivery.delay = released.delay
+            if not released.started:
+                delivery.attempts -= 1
+                delivery.state = "LEASED" if released.delay else "PENDING"
         return _verdict(released.proof, Disposition.RELEASED)
 
 

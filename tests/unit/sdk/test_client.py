@@ -359,6 +359,22 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         "key",
         DELIVERY,
     ),
+    "list_failures": (
+        lambda client: client.list_failures(ID),
+        "GET",
+        f"/v1/subscriptions/{ID}/failures",
+        None,
+        None,
+        {"causes": [{"cause": "x", "waiting": 1, "expired": 0, "event_id": ID, "delivery_id": ID}], "capped": False},
+    ),
+    "retry_failed": (
+        lambda client: client.retry_failed(ID, cause="x"),
+        "POST",
+        f"/v1/subscriptions/{ID}/failures/retry",
+        {"cause": "x", "after": 0},
+        None,
+        {"retried": 1},
+    ),
     "discard_delivery": (
         lambda client: client.discard_delivery(ID),
         "POST",

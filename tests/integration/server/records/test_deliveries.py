@@ -69,19 +69,24 @@ async def plan(shop: Shop, statement: Statement, parameters: Mapping[str, Parame
     return await undone(shop.platform.pool, work)
 
 
+def window_of(subscription: str) -> str:
+    return f"deliveries using ix_deliveries_phase over (subscription_id = '{subscription}' AND 1 <= phase <= 3)"
+
+
 async def test_a_claim_reads_its_window_and_the_first_of_the_others(filled: tuple[Shop, str]) -> None:
     shop, subscription = filled
 
     tree = await plan(shop, sql.CLAIMABLE, {"subscription_id": subscription, "room": 16})
 
-    window = "ix_deliveries_claim", f"subscription_id = '{subscription}', in_window = 1, state = 'PENDING'"
+    window = "ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 3"
     assert re.findall(r" Index lookup on deliveries using (\w+) \((.*?)\)  ", tree) == [window, window]
     assert re.findall(r"Covering index lookup on deliveries using (\w+) \((.*?)\)  ", tree) == [
-        ("ix_deliveries_claim", f"subscription_id = '{subscription}', in_window = 0, state = 'PENDING'"),
-        ("ix_deliveries_claim", f"subscription_id = '{subscription}', in_window = 1"),
+        ("ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 0"),
+        ("ix_deliveries_phase", f"subscription_id = '{subscription}', phase = 5"),
     ]
+    assert re.findall(r"\w+ \w+ \w+ scan.*?\)  ", tree) == [f"Covering index range scan on {window_of(subscription)}  "]
     assert re.findall(r"Sort: .*", tree) == re.findall(r"Sort: .*, limit input to 1 row.*", tree)
-    assert "scan" not in tree
+    assert "Table scan" not in tree
 
 
 async def test_a_claim_looks_at_no_more_rows_than_its_window_and_its_room(filled: tuple[Shop, str]) -> None:
@@ -92,7 +97,7 @@ async def test_a_claim_looks_at_no_more_rows_than_its_window_and_its_room(filled
         await tx.fetch(sql.CLAIMABLE, {"subscription_id": subscription, "room": 5})
         return await handler_reads(tx) - before
 
-    # 4 lookups, 5 candidates, the 60 tried deliveries twice at most, and 180 entries of the window.
+    # 5 lookups, 5 candidates, the 60 tried deliveries twice at most, and 180 entries of the window.
     assert await undone(shop.platform.pool, work) <= 310
 
 
@@ -107,7 +112,7 @@ async def test_looking_for_news_reads_a_few_rows_however_many_there_are(filled: 
         return await handler_reads(tx) - before, found
 
     reads, found = await undone(shop.platform.pool, work)
-    assert {(kind, name) for kind, name, _ in found} == {(news.DUE, ""), (news.SUBSCRIPTION, subscription)}
+    assert {(kind, name) for kind, name, _ in found} == {(news.DELIVERY, ""), (news.SUBSCRIPTION, subscription)}
     assert reads <= 25
 
 
@@ -121,8 +126,8 @@ async def test_what_a_consumer_was_given_is_looked_for_in_the_window_alone(fille
 
     tree = await plan(shop, sql.GIVEN, {"subscription_id": subscription, "consumer_id": "c" * 32})
 
-    assert f"ix_deliveries_claim (subscription_id = '{subscription}', in_window = 1)" in tree
-    assert "scan" not in tree
+    assert window_of(subscription) in tree
+    assert "Table scan" not in tree
 
 
 async def test_the_sweeper_reads_its_index_in_order(filled: tuple[Shop, str]) -> None:

@@ -110,6 +110,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
     "listAcknowledged": Asked(body=lambda _: {}),
+    "listFailures": Asked(),
+    "retryFailures": Asked(body=lambda _: {}),
     "grantAttempts": Asked(body=lambda _: {"attempts": 1}),
     "discardDelivery": Asked(delivery="expired"),
     "declareSchedule": Asked(body=lambda ids: {"every_ms": 86_400_000, "task": _task(ids)}),
@@ -272,7 +274,8 @@ async def test_without_its_permission_nothing_is_done_and_no_id_is_looked_up(own
     before = await owner.everything()
     async with Api(owner.node.base_url, colleague) as api:
         for permission in Permission:
-            others = " ".join(one for one in colleague["permissions"] if one != permission)
+            missing = {permission, *(one.instead for one in ENDPOINTS if permission in one.permissions)}
+            others = " ".join(one for one in colleague["permissions"] if one not in missing)
             statement = "UPDATE credentials SET permissions = :names WHERE credential_id = :id"
             await rows(owner.node, statement, names=others, id=colleague["credential_id"])
             for one in ENDPOINTS:
@@ -286,6 +289,17 @@ async def test_without_its_permission_nothing_is_done_and_no_id_is_looked_up(own
                     answer = await upgrade(api, path)
                     assert (answer.status_code, answer.json()["code"]) == (403, "PERMISSION_DENIED"), path
     assert await owner.everything() == before
+
+
+@pytest.mark.parametrize("permission", [Permission.EVENTS_CONSUME, Permission.EVENTS_MANAGE])
+async def test_either_permission_is_enough_to_retry_failures(owner: Owner, platform_dsn: DSN, permission: str) -> None:
+    names = {name: owner.credentials[name] for name in ("application", "namespace", "environment", "queue")}
+    colleague = await fresh_credentials(platform_dsn, **names)
+    statement = "UPDATE credentials SET permissions = :names WHERE credential_id = :id"
+    await rows(owner.node, statement, names=str(permission), id=colleague["credential_id"])
+    (endpoint,) = (one for one in ENDPOINTS if one.name == "retryFailures")
+    async with Api(owner.node.base_url, colleague) as api:
+        assert (await ask(api, endpoint, owner.ids)).json() == {"retried": 0}
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from orbit.protocol.errors import ApiError, ErrorCode
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.frames import Proof, Released
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import Secret
 from orbit.server.decide import delivery
-from orbit.server.decide.delivery import Facts, Ruling, Step
+from orbit.server.decide.delivery import Delayed, Facts, Ruling, Spent, Step
 
 PENDING, LEASED, ACKED, EXPIRED, DISCARDED = (
     DeliveryState.PENDING,
@@ -48,7 +49,7 @@ LAPSED = replace(LEASED_TWICE, state=PENDING)
 SPENT = replace(LEASED_TWICE, state=EXPIRED, attempts=3)
 GIVEN_BACK = replace(LEASED_TWICE, state=PENDING, attempts=1, lease_until=None)
 DONE = replace(LEASED_TWICE, state=ACKED, acked_at=EARLIER)
-BEGUN = replace(LEASED_TWICE, spent=True)
+BEGUN = replace(LEASED_TWICE, spent=Spent.STARTED)
 UNTOUCHED = replace(LEASED_TWICE, state=PENDING, attempts=0, epoch=0, lease_secret_sha256=None, lease_until=None)
 
 
@@ -87,8 +88,10 @@ NEXT = {
     Step.ACKNOWLEDGE: (ACKED, ACKED, None, ACKED, ACKED),
     Step.GIVE_BACK: (PENDING, PENDING, None, PENDING, None),
     Step.SPEND: (PENDING, LEASED, None, EXPIRED, None),
+    Step.DELAY: (LEASED, LEASED, None, LEASED, None),
+    Step.FAIL: (None, EXPIRED, None, EXPIRED, None),
     Step.GRANT: (PENDING, LEASED, None, PENDING, None),
-    Step.DISCARD: (None, None, None, DISCARDED, None),
+    Step.DISCARD: (DISCARDED, DISCARDED, None, DISCARDED, None),
 }
 
 
@@ -343,3 +346,64 @@ def test_a_lease_is_renewed_while_it_lasts_and_not_for_ever(
     assert (verdict.lease_until or verdict.code) == result
     changed = facts is not None and isinstance(result, datetime) and result != facts.lease_until
     assert ends == ({result: (7,)} if changed else {})
+
+
+DUE_AT = datetime(2026, 1, 31, 8, 0, 14, tzinfo=UTC)
+DELAYED = replace(LEASED_TWICE, spent=Spent.DELAYED, cause="old")
+POSTPONED = replace(LEASED_TWICE, spent=Spent.DELAYED_UNSTARTED, attempts=1)
+
+
+@pytest.mark.parametrize(
+    ("facts", "started", "cause", "expected"),
+    [
+        (LEASED_TWICE, True, "new", Delayed(LEASED, Spent.DELAYED, 0, DUE_AT, "new")),
+        (LEASED_TWICE, False, None, Delayed(LEASED, Spent.DELAYED_UNSTARTED, 1, DUE_AT, None)),
+        (replace(LEASED_TWICE, cause="old"), True, None, Delayed(LEASED, Spent.DELAYED, 0, DUE_AT, "old")),
+        (replace(LEASED_TWICE, cause="old"), True, "new", Delayed(LEASED, Spent.DELAYED, 0, DUE_AT, "new")),
+        (replace(LEASED_TWICE, attempts=3), True, "new", Delayed(EXPIRED, Spent.DELAYED, 0, NOW, "new")),
+        (replace(LEASED_TWICE, attempts=3), False, None, Delayed(LEASED, Spent.DELAYED_UNSTARTED, 1, DUE_AT, None)),
+        (LAPSED, True, "new", Delayed(LEASED, Spent.DELAYED, 0, DUE_AT, "new")),
+        (SPENT, True, "new", Delayed(EXPIRED, Spent.DELAYED, 0, NOW, "new")),
+        (SPENT, False, None, Delayed(LEASED, Spent.DELAYED_UNSTARTED, 1, DUE_AT, None)),
+    ],
+)
+def test_a_release_with_a_delay_is_written_once(facts, started, cause, expected) -> None:
+    item = Released(proof=proof(), started=started, delay=Delay(4_000, cause))
+    ruling = delivery.release([item, item], {DELIVERY: facts}, subscription_id=SUBSCRIPTION)
+    assert (words(ruling), ruling.changed) == (["RELEASED", "RELEASED"], {expected: (7,)})
+
+
+@pytest.mark.parametrize("delay", [None, Delay(9_000, "other")])
+@pytest.mark.parametrize(
+    ("facts", "first"),
+    [
+        (DELAYED, True),
+        (replace(DELAYED, state=PENDING), True),
+        (replace(DELAYED, state=EXPIRED), True),
+        (POSTPONED, False),
+        (replace(POSTPONED, state=PENDING), False),
+        (BEGUN, True),
+        (GIVEN_BACK, False),
+    ],
+)
+def test_the_first_release_counts_with_or_without_a_delay(facts, first, delay) -> None:
+    items = [Released(proof=proof(), started=started, delay=delay) for started in (first, not first)]
+    ruling = delivery.release(items, {DELIVERY: facts}, subscription_id=SUBSCRIPTION)
+    assert (words(ruling), ruling.changed) == (["RELEASED", "REFUSED STATE_CONFLICT"], {})
+
+
+@pytest.mark.parametrize("facts", [DELAYED, POSTPONED, replace(POSTPONED, state=PENDING)])
+def test_a_delayed_delivery_can_be_acknowledged_or_discarded_but_not_renewed_or_taken_back(facts) -> None:
+    assert words(ack(facts)) == ["ACKED"]
+    assert delivery.discard(facts)
+    assert delivery.missed([replace(facts, consumer_id="c")], "c") == ()
+    long = timedelta(hours=1)
+    (verdict,), ends = delivery.renew([proof()], {DELIVERY: facts}, subscription_id=SUBSCRIPTION, lease=long, most=long)
+    assert (verdict.code, ends) == (ErrorCode.STATE_CONFLICT, {})
+
+
+def test_a_retry_can_only_be_discarded_while_no_consumer_has_it() -> None:
+    assert delivery.discard(replace(GIVEN_BACK, cause="old"))
+    assert delivery.discard(replace(LAPSED, cause="old"))
+    with pytest.raises(ApiError, match="a consumer is trying"):
+        delivery.discard(replace(LEASED_TWICE, cause="old"))

@@ -14,7 +14,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.server.lookout import OTHERS_S, News
 from orbit.server.platform import Platform
-from orbit.server.run.sweep import Sweeper
+from orbit.server.run.sweep import PAUSE_MIN_S, Sweeper
 from orbit.server.wake import Wake
 
 if TYPE_CHECKING:
@@ -72,6 +72,7 @@ async def test_the_pause_depends_on_what_the_node_has_found(monkeypatch: pytest.
         pauses.append(pause_s)
 
     found = [News(), News(waiting=True), News(others=True), News(others=True, waiting=True), News()]
+    found += [News(delivery_s=1.5), News(waiting=True, delivery_s=3.0), News(delivery_s=-1.0)]
 
     class Finding(Scripted):
         async def pass_once(self) -> int:
@@ -80,9 +81,9 @@ async def test_the_pause_depends_on_what_the_node_has_found(monkeypatch: pytest.
 
     monkeypatch.setattr("orbit.server.run.sweep.asyncio.sleep", sleep)
     draws = iter([0.0, 0.5])
-    sweeper = Finding([0] * 5, lambda: next(draws), Limits(node_poll_s=2.0))
+    sweeper = Finding([0] * 8, lambda: next(draws), Limits(node_poll_s=2.0))
 
     with pytest.raises((RuntimeError, IndexError)):
         await sweeper.run()
 
-    assert pauses == [4.0, 2.0, 0.5 * OTHERS_S, OTHERS_S, 4.0]
+    assert pauses == [4.0, 2.0, 0.5 * OTHERS_S, OTHERS_S, 4.0, 1.5, 2.0, PAUSE_MIN_S]

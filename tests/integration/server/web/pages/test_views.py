@@ -267,3 +267,26 @@ async def test_controls_of_direction_reverse_nothing(
         assert "שלום" in text
         assert not set(BIDI) & set(text)
         assert json.loads(await browser.page.locator("pre").last.inner_text()) == payload
+
+
+async def test_waiting_failures_are_shown_as_such_with_their_cause_as_text(
+    node: Node, platform_dsn: DSN, api: Api
+) -> None:
+    subscription_id = await subscribe(api)
+    await cancelled_task(api)
+    await named_rows(
+        platform_dsn,
+        "UPDATE deliveries SET state = 'LEASED', attempts = 1, epoch = 1, spent = 2, cause = %s,"
+        " lease_until = UTC_TIMESTAMP(6) + INTERVAL 1 HOUR WHERE subscription_id = %s",
+        BAD,
+        subscription_id,
+    )
+    event_id = (await api.http.get(f"/v1/subscriptions/{subscription_id}/failures")).json()["causes"][0]["event_id"]
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(trust_env=False, follow_redirects=True) as http:
+        pages = [(await http.get(f"{url}/find", params={"id": one})).text for one in (subscription_id, event_id)]
+    for text in pages:
+        assert BAD not in text
+        assert BAD in html.unescape(text)
+        assert "state delayed" in text
+        assert "state leased" not in text
+    assert "Failures by cause" in pages[0]
