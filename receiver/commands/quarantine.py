@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -51,8 +50,8 @@ LATER: Final = (
     "the receiver will not store what is marked here. To finish, with the permission events:manage, run:"
     " receiver quarantine discard --cause discarded"
 )
-HELD_S: Final = 5.0
-"""Orbit cannot discard a delivery while a consumer has it. So a discard is repeated for this time."""
+HELD_S: Final = 5
+"""Orbit cannot discard a delivery while a consumer has it. So a discard is repeated every second for this time."""
 
 _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
 _cause: Final = click.option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
@@ -315,17 +314,17 @@ async def _discard_copies(
 
 async def _discard_in_orbit(settings: Settings, delivery_ids: Sequence[str]) -> str | None:
     """Discard deliveries whose rows are marked. Return what remains to do, if anything."""
-    until = time.monotonic() + HELD_S
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
-            while delivery_ids := await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND):
-                if time.monotonic() > until:
-                    return f"Orbit still sends delivery {delivery_ids[0]}; {LATER}"
-                await asyncio.sleep(0.2)
+            for pause_s in (0, *[1] * HELD_S):
+                await asyncio.sleep(pause_s)
+                # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
+                delivery_ids = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
+                if not delivery_ids:
+                    return None
     except OrbitError as error:
         return f"Orbit has not discarded all deliveries: {sentence(error)}; {LATER}"
-    return None
+    return f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {LATER}"
 
 
 async def _change_each(

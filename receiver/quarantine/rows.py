@@ -42,7 +42,7 @@ _IS_STORED: Final = (
 _WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 # Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
-_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), ',"labels":', 1), ',"occurred_at":', 1)"""
+_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, q.times_seen, q.last_seen_at, q.event_id, q.task_id, q.detail,"
     f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
@@ -229,6 +229,6 @@ class Quarantine:
 
 
 def _entry(row: tuple[Any, ...]) -> Entry:
-    *_, key, handler = names_in(row[-1] + "}")
+    *_, key, handler = names_in(row[-1].rstrip(",") + "}")
     entry = Entry._make((*row[:-1], key, handler))
     return entry._replace(state=State(entry.state), reason=Outcome(entry.reason))

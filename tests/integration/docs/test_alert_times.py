@@ -36,7 +36,9 @@ HEALTHY: Final[dict[str, str | None]] = {
     'receiver_events_total{outcome="invalid"}': "3x60 0x60",
     "receiver_last_attempts_total": "1x60 0x60",
     "receiver_missing_events": "0x120",
-    "receiver_quarantined_events": "0x120",
+    # A handler fails once, and the next attempt stores the event.
+    'receiver_events_total{outcome="handler_failed"}': "0x19 1x100",
+    "receiver_quarantined_events": "0x19 1 0x99",
     f'{AGE}{{le="60.0"}}': "0+50x120",
     f'{AGE}{{le="300.0"}}': "0+50x120",
     f'{AGE}{{le="+Inf"}}': "0+50x120",
@@ -110,6 +112,12 @@ FAILURES: Final = (
         {'receiver_events_total{outcome="event_conflict"}': "0x30 1x60"},
         31,
         "Events cannot be stored: event_conflict.",
+    ),
+    Failure(
+        "ReceiverRefusesEvents",
+        {'receiver_events_total{outcome="handler_failed"}': "0x30 5x60", "receiver_quarantined_events": "0x30 1x60"},
+        33,
+        "Events cannot be stored: handler_failed.",
     ),
     Failure(
         "ReceiverEventsMissing",
@@ -236,8 +244,8 @@ def test_an_alert_fires_from_this_minute_on(tmp_path: Path, failure: Failure) ->
         labels |= {"job": "x", "instance": "10.0.0.1:9"}
     if ORDERS in failure.text:
         labels["queue"] = ORDERS
-    if "event_conflict" in failure.text:
-        labels["outcome"] = "event_conflict"
+    if failure.alert == "ReceiverRefusesEvents":
+        labels["outcome"] = failure.text.rpartition(" ")[2].rstrip(".")
     fires = [{"exp_labels": labels, "exp_annotations": rule["annotations"] | {"summary": failure.text}}]
     checked(
         tmp_path,

@@ -84,7 +84,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     (cut,) = await ran(show, variables=variables)
     assert "cut off" in cut.objects[0]["damage"]
     assert (status.code, status.objects[0]["quarantined"]) == (1, 3)
-    assert any(one.endswith("receiver quarantine list") for one in status.objects[0]["problems"])
+    assert any("receiver quarantine list" in one for one in status.objects[0]["problems"])
     # The cause is still there.
     assert (tried.code, {one["delivery_id"]: one["outcome"] for one in tried.objects}) == (1, refused)
 
@@ -96,24 +96,20 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
         subscription_id,
     )
     both = f"{taken['delivery_id']} {clashing['delivery_id']}"
-    tried, discarded, waiting, listed, expired, granted = await ran(
+    tried, expired, discarded, waiting, listed, granted = await ran(
         f"quarantine retry {both} --json",
+        "quarantine expired --json",
         f"quarantine discard {invalid['delivery_id']}",
         "quarantine list --json",
         "quarantine list --all --json",
-        "quarantine expired --json",
         f"quarantine grant {both} --attempts 5",
         variables=variables,
     )
     assert (tried.code, [one["outcome"] for one in tried.objects]) == (0, ["applied", "applied"])
-    assert "receiver quarantine grant" in tried.said[-1]
-    assert (discarded.code, waiting.objects) == (0, [])
+    assert (tried.said, discarded.code, waiting.objects) == ([], 0, [])
     assert sorted(one["state"] for one in listed.objects) == ["discarded", "stored", "stored"]
     assert {view["task_id"] for view in await receiver.views()} == {one["task_id"] for one in (taken, clashing, fine)}
-    assert {one["delivery_id"]: one["quarantine"] for one in expired.objects} == {
-        **dict.fromkeys(both.split(), "stored"),
-        invalid["delivery_id"]: "discarded",
-    }
+    assert {one["delivery_id"]: one["quarantine"] for one in expired.objects} == {invalid["delivery_id"]: "open"}
     assert granted.out == "granted=2 already_acknowledged=0\n"
 
     with capture_logs() as lines:

@@ -85,7 +85,7 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
     again, expired, database, instance = sorted(found["problems"])
     assert "connect to 127.0.0.1:1" in database
     assert again.startswith("Orbit: An event was sent at least 3 times and is not acknowledged")
-    assert f"orbit sub grant-expired {subscription_id}" in expired
+    assert expired.endswith("receiver quarantine redeliver")
     assert instance == "receiver: no answer (ConnectionRefusedError)"
 
 

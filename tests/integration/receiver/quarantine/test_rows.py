@@ -56,7 +56,7 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
     assert await quarantine.read(entry.delivery_id) == (entry, an_event(1).text)
 
 
-async def test_a_discarded_event_stays_discarded_until_its_content_changes(receiver: Bench) -> None:
+async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
     assert await quarantine.discard(an_id(1, kind="d"))
@@ -65,7 +65,8 @@ async def test_a_discarded_event_stays_discarded_until_its_content_changes(recei
     assert (await states(quarantine), await quarantine.count_open()) == ({an_id(1, kind="d"): State.DISCARDED}, 0)
     await quarantine.keep(conflict(1, an_event(1, version=2)))
     (entry,) = await quarantine.entries()
-    assert (entry.state, entry.times_seen, entry.event_sha256) == (State.OPEN, 3, an_event(1, version=2).sha256)
+    assert (entry.state, entry.times_seen, entry.event_sha256) == (State.DISCARDED, 3, an_event(1, version=2).sha256)
+    assert await quarantine.discarded_among([an_id(1), an_id(2)]) == {an_id(1)}
 
 
 async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver: Bench) -> None:
@@ -84,7 +85,7 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
     assert await states(quarantine) == {entry.delivery_id: State.STORED}
 
 
-async def test_when_it_is_full_a_finished_row_is_used_again_and_open_ones_stay(
+async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
     receiver: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MOST", 3)
@@ -96,20 +97,53 @@ async def test_when_it_is_full_a_finished_row_is_used_again_and_open_ones_stay(
     await quarantine.keep(conflict(2))
     await quarantine.discard(an_id(2, kind="d"))
     await quarantine.keep(conflict(4))
+    with pytest.raises(QuarantineFull):
+        await quarantine.keep(conflict(5))
+    await receiver.store().apply(an_event(3))
+    await quarantine.keep(conflict(5))
     found = {entry.delivery_id: entry for entry in await quarantine.entries()}
-    assert found.keys() == {an_id(number, kind="d") for number in (1, 3, 4)}
-    new: Entry = found[an_id(4, kind="d")]
-    assert (new.state, new.times_seen, new.event_id) == (State.OPEN, 1, an_id(4))
+    assert found.keys() == {an_id(number, kind="d") for number in (1, 2, 4, 5)}
+    new: Entry = found[an_id(5, kind="d")]
+    assert (new.state, new.times_seen, new.event_id) == (State.OPEN, 1, an_id(5))
+
+
+async def test_a_full_table_is_left_alone_and_named_in_one_warning(
+    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rows, "MOST", 1)
+    monkeypatch.setattr("receiver.quarantine.keeper.QUIET_S", 3600)
+    lane = receiver.lane()
+    keeper = Keeper(Quarantine(lane, consumer_name=NAME, queue_id=QUEUE))
+    with capture_logs() as lines:
+        async with keeper.running():
+            for number in (*range(1, 100), 1):
+                keeper.keep(*facts(number))
+            await until(lambda: keeper.failed == 99)
+    assert ([line["event_id"] for line in lines], lane.tally.committed) == ([an_id(2)], 1)
+
+
+async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> None:
+    quarantine = opened(receiver)
+    texts = (
+        r'{"handler":"pay","key":"a\"%_","labels":{"key":"b"},"occurred_at":""}',
+        '{"labels":{"key":"b"},"occurred_at":"","result":{"handler":"c","key":"b"}}',
+        '{"key":7}',
+    )
+    for number, text in enumerate(texts):
+        await quarantine.keep(Refused.of(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong")))
+    assert {(entry.key, entry.handler) for entry in await quarantine.entries()} == {('a"%_', "pay"), (None, None)}
+    assert [len(await quarantine.about(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]
 
 
 async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> None:
     await opened(receiver).keep(conflict(1))
     scope = {"consumer_name": NAME, "queue_id": QUEUE}
     given: dict[str, Any] = {**scope, "delivery_id": "d", "event_sha256": "", "task_ids": ["t"], "new_id": "n"}
-    given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256"), "")
+    given |= dict.fromkeys(("reason", "detail", "recorded_event_id", "recorded_sha256", "id", "member"), "")
+    given |= {"most": 1, "ids": [an_id(1, kind="d")]}
     for statement in (
-        rows._AGAIN, rows._COUNT, rows._FINISHED, rows._REUSE, rows._LIST, rows._READ, rows._OPEN,
-        rows._DISCARD, rows._ACCEPTED, view_sql.LAST_EVENTS,
+        rows._AGAIN, rows._COUNT, rows._FINISHED, rows._REUSE, rows._LIST, rows._READ, rows.OPEN_IDS,
+        rows._DISCARD, rows._ACCEPTED, rows._ABOUT, rows._STATES, rows._DISCARDED_AMONG, view_sql.LAST_EVENTS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")

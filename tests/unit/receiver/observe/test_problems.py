@@ -2,37 +2,35 @@
 
 from __future__ import annotations
 
-import pytest
+import shlex
+from collections import Counter
 
 from orbit.sdk import DeliveryState
-from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import Backlog
 from receiver.observe.problems import problems
-from receiver.observe.tally import Tally
 from tests.support.checkout import ROOT
 
 FINE = dict.fromkeys(("database", "orbit", "outage", "handler", "draining"))
-IDLE = Backlog(True, 64, dict.fromkeys(DeliveryState, 0), 0.0, [])
+IDLE = Backlog(True, 64, dict.fromkeys(DeliveryState, 0), 0.0, 0.0, [], Counter(), Counter())
 ID = "0" * 32
+CAUSE = "handler_failed: KeyError at /it's/$shop.py:7"
 
 
 def test_there_are_none_while_everything_works() -> None:
-    assert problems(FINE, None, IDLE, Tally(), ID) == []
+    assert problems(FINE, None, IDLE, ID) == []
 
 
-def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Tally, "oldest_doubt_s", 100.0)
-    tally = Tally()
-    tally.refuse(ID, None, Outcome.INVALID, "because")
-    paused = IDLE._replace(enabled=False, deliveries=dict.fromkeys(DeliveryState, 64))
-    late = IDLE._replace(behind_s=1000.0)
+def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook() -> None:
+    expired = Counter({None: 60, "invalid": 4})
+    paused = IDLE._replace(enabled=False, failing=expired + Counter(["discarded"]), given_up=expired)
     found = [
-        *problems(dict.fromkeys(FINE, "a reason"), None, paused, tally, ID),
-        *problems(FINE | {"outage": "a reason"}, None, late, tally, ID),
-        *problems(FINE, None, "no answer", Tally(), ID),
+        *problems(dict.fromkeys(FINE, "a reason"), None, paused, ID, doubt_s=100.0),
+        *problems(FINE | {"outage": "a reason"}, None, IDLE, ID, quarantined=1),
+        *problems(FINE, None, IDLE._replace(overdue_s=1000.0), ID),
+        *problems(FINE, None, "no answer", ID),
     ]
-    assert len({one.title for one in found}) == 11
-    first = found[:8]
+    assert len({one.title for one in found}) == 13
+    first = found[:9]
     assert [one.urgent for one in first] == sorted((one.urgent for one in first), reverse=True)
     page = (ROOT / "docs/operations.md").read_text()
     sections = {one.section for one in found} - {None}
@@ -40,28 +38,35 @@ def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook(monkeypatc
     assert {name for name in sections if f"\n### {name}\n" not in page} == set()
 
 
-def test_the_quarantine_knows_better_which_events_wait() -> None:
-    tally = Tally()
-    tally.refuse(ID, None, Outcome.EVENT_CONFLICT, "because")
-    assert problems(FINE, None, IDLE, tally, ID, quarantined=0) == []
-    (found,) = problems(FINE, None, IDLE, tally, ID, quarantined=2)
-    assert found.title == "2 refused events wait for a person"
-    assert f"\n### {found.section}\n" in (ROOT / "docs/operations.md").read_text()
+def test_with_an_older_node_the_quarantine_is_counted() -> None:
+    (found,) = problems(FINE, None, IDLE._replace(uncounted="The node is too old"), ID, quarantined=1000)
+    assert found.title == "1,000 refused events wait for a person"
+    assert "The node is too old, and the quarantine keeps at most 1,000" in found.advice
 
 
 def test_repeated_deliveries_are_a_problem_unless_refused_events_explain_them() -> None:
     repeated = IDLE._replace(again=[ID])
-    for quarantined, sources in ((0, ["Orbit"]), (1, ["database"]), (IDLE.window, ["database", "Orbit"])):
-        assert [one.source for one in problems({}, None, repeated, Tally(), ID, quarantined=quarantined)] == sources
+    for quarantined, sources in ((0, ["Orbit"]), (1, ["database"])):
+        assert [one.source for one in problems({}, None, repeated, ID, quarantined=quarantined)] == sources
+
+
+def test_the_advice_for_old_events_depends_on_whether_others_are_stored() -> None:
+    late = IDLE._replace(overdue_s=1000.0)
+    assert "too slowly" in problems({}, None, late, ID, storing=True)[0].advice
+    assert "restart one that hangs" in problems({}, None, late, ID)[0].advice
 
 
 def test_one_cause_is_one_problem() -> None:
-    tally = Tally()
-    tally.refuse(ID, None, Outcome.HANDLER_FAILED, "KeyError at shop.py:7")
     failing = FINE | {"handler": "your handler fails: KeyError at shop.py:7"}
-    (found,) = problems(failing, None, IDLE, tally, ID)
+    (found,) = problems(failing, None, IDLE, ID, quarantined=3)
     assert "KeyError at shop.py:7" in found.advice
-    assert "restart the receiver" in found.advice
+    many = Counter({CAUSE: 1500})
+    stopped = IDLE._replace(failing=many, given_up=many, deliveries={DeliveryState.EXPIRED: 1500}, overdue_s=1000.0)
+    (found,) = problems(failing, None, stopped, ID, quarantined=1000)
+    assert found.title == f"1,500 results cannot be stored: {CAUSE}"
+    for said in ("No other events are sent", "fails for every event", "restart the receiver"):
+        assert said in found.advice
+    assert shlex.split(found.command) == ["receiver", "quarantine", "redeliver", "--cause", CAUSE]
     # If Orbit cannot be reached, it cannot say what is waiting either.
-    assert len(problems(FINE | {"orbit": "not connected"}, None, "no answer", Tally(), ID)) == 1
-    assert len(problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE, Tally(), ID)) == 1
+    assert len(problems(FINE | {"orbit": "not connected"}, None, "no answer", ID)) == 1
+    assert len(problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE._replace(overdue_s=1000.0), ID)) == 1

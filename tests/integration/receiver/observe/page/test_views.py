@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import math
 import re
+import shlex
 import signal
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -19,16 +20,17 @@ import msgspec
 import pytest
 
 from orbit.mysql.dsn import DSN
+from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
 from receiver.inbox.event_sql import OLDER, STORED
+from receiver.inbox.health import Health
 from receiver.inbox.look import Look, Tables
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
-from receiver.observe.outage import Outage
 from receiver.observe.page.facts import EVENTS
 from receiver.observe.page.views import page as serve
 from receiver.observe.tally import PERIOD_S, Tally
@@ -42,6 +44,7 @@ from tests.support.receiver.bench import NAME
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
+    deliveries,
     message,
     outcome,
     subscribe,
@@ -77,7 +80,7 @@ class Scene:
     def __init__(self, settings: ConsumeSettings) -> None:
         self.settings = settings
         self.tally = Tally()
-        self.outage = Outage()
+        self.health = Health()
         self.consumer = SimpleNamespace(connected=True, counts=ConsumerCounts())
 
     @asynccontextmanager
@@ -95,13 +98,21 @@ class Scene:
                 ),
                 keeper=Keeper(quarantine),
                 lanes=lanes,
-                outage=self.outage,
+                database=self.health,
                 tally=self.tally,
                 draining=asyncio.Event(),
             )
             stack.push_async_callback(monitor.close)
             access = Access(Address("127.0.0.1", 0), token)
             yield f"http://{await stack.enter_async_context(serve(access, self.settings, client, monitor))}"
+
+    async def refuse(self, number: int, detail: str, *, key: str = "order-4711") -> None:
+        """Put an event into the quarantine for which the handler has failed."""
+        event = an_event(event_id=likely_id(number), task_id=likely_id(number + 100))
+        text = msgspec.json.encode(msgspec.json.decode(event.text) | {"key": key, "handler": "pay"}, order="sorted")
+        refused = Refused.of(likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail))
+        async with Lane(self.settings.dsn) as lane:
+            await Quarantine(lane, **self.settings.scope).keep(refused)
 
     def busy(self, lasting_s: int, rate: float, *, refused: int = 0) -> None:
         """Count events as if the receiver had been busy for some time."""
@@ -184,7 +195,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
     scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api, receiver: Bench
 ) -> None:
     scene.busy(50_000, 3, refused=12)
-    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, f"ValueError: {BAD}")
+    await scene.refuse(99, f"ValueError: {BAD}", key="<b>key</b>")
     quarantine = Quarantine(receiver.lane(), consumer_name=NAME, queue_id=api.queue_id)
     wrong = Refused(
         delivery_id=likely_id(98),
@@ -200,7 +211,8 @@ async def test_problems_come_first_and_foreign_text_stays_text(
         await cancelled_task(api)
     await named_rows(
         platform_dsn,
-        "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
+        "UPDATE deliveries SET state = 'EXPIRED', cause = IF(delivery_no %% 3, NULL, %s) WHERE subscription_id = %s",
+        BAD,
         scene.settings.subscription_id,
     )
     async with scene.served() as url, watched(chromium) as browser:
@@ -209,21 +221,22 @@ async def test_problems_come_first_and_foreign_text_stays_text(
         headings = await browser.page.get_by_role("heading").all_inner_texts()
         assert headings[:4] == [
             "3 problems",
-            "Your handler fails for an event",
             "A refused event waits for a person",
-            "Orbit has given up 3 events",
+            "Orbit has given up 2 results",
+            f"1 result cannot be stored: {BAD}",
         ]
+        assert "Key <b>key</b>, handler pay" in await browser.text()
         assert f"event conflict {BAD}" in await browser.text()
         assert f"receiver quarantine show {likely_id(98)}" in await browser.text()
         assert f"ValueError: {BAD}" in await browser.text()
-        assert f"orbit sub grant-expired {scene.settings.subscription_id} --attempts 5" in await browser.text()
+        assert f"receiver quarantine redeliver --cause {shlex.quote(BAD)}" in await browser.text()
 
         # The page follows what happens without being loaded again, and keeps the focus.
         await browser.page.get_by_role("link", name="Show the list").first.focus()
-        scene.tally.refused.clear()
+        scene.consumer.connected = False
         await browser.page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-        await browser.page.get_by_role("heading", name="2 problems", exact=True).wait_for()
-        assert await browser.page.title() == f"2 problems – {NAME}"
+        await browser.page.get_by_role("heading", name="4 problems", exact=True).wait_for()
+        assert await browser.page.title() == f"4 problems – {NAME}"
 
 
 @pytest.mark.long
@@ -231,19 +244,19 @@ async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, ap
     """The image in docs/operations.md shows a receiver whose handler fails for some events."""
     scene.busy(50_000, 3, refused=3)
     for number in range(2):
-        scene.tally.refuse(likely_id(100 + number), likely_id(200), Outcome.HANDLER_FAILED, FAILURE)
-    for _ in range(3):
+        await scene.refuse(100 + number, FAILURE, key=f"order-471{number}")
         await cancelled_task(api)
     await named_rows(
         platform_dsn,
-        "UPDATE deliveries SET state = 'EXPIRED' WHERE subscription_id = %s",
+        "UPDATE deliveries SET state = 'EXPIRED', cause = %s WHERE subscription_id = %s",
+        f"handler_failed: {FAILURE}",
         scene.settings.subscription_id,
     )
     async with scene.served() as url, watched(chromium, viewport={"width": 960, "height": 900}) as browser:
         await browser.open(url)
         text = await browser.text()
         assert FAILURE in text
-        assert f"orbit sub grant-expired {scene.settings.subscription_id}" in text
+        assert "receiver quarantine redeliver --cause" in text
         assert await browser.overflow() == 0
         await browser.keep("receiver-page")
 
@@ -275,9 +288,9 @@ async def test_it_says_when_the_receiver_has_stopped(scene: Scene, chromium: Bro
 
 @pytest.mark.long
 async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: Scene, chromium: Browser) -> None:
-    scene.outage.begin()
+    scene.health._begin_outage()
     scene.consumer.connected = False
-    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, "a" * 200)
+    await scene.refuse(99, "a" * 200, key="k" * 128)
     phone = {"viewport": {"width": 320, "height": 640}, "java_script_enabled": False, "color_scheme": "dark"}
     async with scene.served() as url, watched(chromium, **phone) as browser:
         for path in ("", f"find?id={likely_id(1)}&text=1", f"find?id={likely_id(500)}", "find?id=x", "nowhere"):
@@ -324,6 +337,24 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
     assert "cancelled" in found.text
 
 
+async def test_the_search_finds_failed_results_in_the_quarantine_and_in_orbit(
+    scene: Scene, api: Api, platform_dsn: DSN
+) -> None:
+    await scene.refuse(99, FAILURE)
+    task_id = (await api.submit("order-4712")).json()["task"]["task_id"]
+    await api.cancel(task_id)
+    expire = "UPDATE deliveries SET state = 'EXPIRED', cause = %s WHERE subscription_id = %s"
+    await named_rows(platform_dsn, expire, BAD, scene.settings.subscription_id)
+    (row,) = await deliveries(platform_dsn, scene.settings.subscription_id)
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        for wanted in ("order-4711", likely_id(199)):
+            found = (await client.get(f"find?id={wanted}")).text
+            assert (FAILURE in found, likely_id(299) in found) == (True, True)
+        for wanted in ("order-4712", task_id):
+            found = (await client.get(f"find?id={wanted}")).text
+            assert (row["delivery_id"] in found, "&lt;script&gt;document" in found, BAD in found) == (True, True, False)
+
+
 async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
@@ -349,7 +380,7 @@ async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Ben
     queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
     await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
-    scene.tally.refuse(likely_id(99), likely_id(7), Outcome.HANDLER_FAILED, f"{BIDI} afterwards")
+    await scene.refuse(99, f"{BIDI} afterwards")
     async with scene.served() as url, watched(chromium) as browser:
         for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", ""):
             await browser.open(f"{url}/{path}")
