@@ -51,6 +51,8 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("POST", "/v1/subscriptions/{subscription_id}/bind"),
         ("POST", "/v1/subscriptions/{subscription_id}/rebind"),
         ("POST", "/v1/subscriptions/{subscription_id}/acknowledged"),
+        ("GET", "/v1/subscriptions/{subscription_id}/failures"),
+        ("POST", "/v1/subscriptions/{subscription_id}/failures/retry"),
         ("GET", "/v1/subscriptions/{subscription_id}/events"),
         ("POST", "/v1/subscriptions/{subscription_id}/events/read"),
         ("GET", "/v1/queues"),
@@ -195,7 +197,8 @@ def test_the_page_about_the_interface_lists_every_operation() -> None:
         (
             one.method,
             one.path,
-            ", ".join(f"`{name}`" for name in one.permissions) or "any credential",
+            (", ".join(f"`{name}`" for name in one.permissions) or "any credential")
+            + (f" or `{one.instead}`" if one.instead else ""),
             "yes" if one.keyed else "no",
         )
         for one in ENDPOINTS
