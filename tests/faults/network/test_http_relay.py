@@ -118,6 +118,7 @@ REPEATABLE: Final = {
     "resume_queue",
     "set_queue_limits",
     "discard_delivery",
+    "retry_failed",
 }
 """These only set a state, so there is nothing to count."""
 
