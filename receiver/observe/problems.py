@@ -162,22 +162,22 @@ def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" --cause {shlex.quote(cause)}")
+    manage = "a credential with the permission events:manage"
+    run = f"Then run this, with {manage} for the {expired:,} without attempts:" if expired else "Then run:"
     if cause == DISCARDED:
-        title, todo = f"Orbit still has {results} that a person has discarded", "Finish the discard:"
+        title, advice = f"Orbit still has {results} that a person has discarded", f"Finish the discard, with {manage}:"
         command = f"receiver quarantine discard --cause {DISCARDED}"
     elif cause is None:
-        title, todo = f"Orbit has given up {results}", "Remove the reason, which is in the receiver's log. Then run:"
+        title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {run}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
         repair = _REPAIR if _of_handler(cause) else "Remove the cause; `receiver quarantine list` has the details."
-        todo = f"{f'{_EVERY}. ' if every and _of_handler(cause) else ''}{repair} To have them sent again at once, run:"
+        advice = f"{_EVERY}. {repair} {run}" if every and _of_handler(cause) else f"{repair} {run}"
     stopped = _STOPPED if expired and backlog.stopped else ""
-    manage = "a credential with the permission events:manage"
-    needs = f"Expired, with no attempts left: {expired:,}; for these, the command needs {manage}. " if expired else ""
     return Problem(
         source="Orbit",
         title=title,
-        advice=stopped + (f"This needs {manage}. " if cause == DISCARDED else needs) + todo,
+        advice=stopped + advice,
         command=command,
         section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
         urgent=cause != DISCARDED or bool(stopped),
