@@ -109,7 +109,8 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                 )
                 if body_of(stored.event, stored.sha256) is Body.CHANGED:
                     said["detail"] = word(CHANGED)
-    Printer(as_json).members(said | (document("event", text) if show_event else {}))
+    last = {name: said.pop(name) for name in ("key", "handler") if name in said}  # scripts count the other fields
+    Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
 
 
 @quarantine.command(epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"))
@@ -200,7 +201,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
             if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
                 raise SystemExit(FAILURE)
             known.update(found or ())
-        remains = await _discard_in_orbit(settings, sorted(known))
+        remains = await _discard_in_orbit(settings, rows, sorted(known))
         states = await rows.states(known)
     for one in _with(State.STORED, states):
         say(f"the result of delivery {one} is already stored, and a discard does not undo that")
@@ -312,15 +313,16 @@ async def _discard_copies(
     return list(chosen)
 
 
-async def _discard_in_orbit(settings: Settings, delivery_ids: Sequence[str]) -> str | None:
+async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: Sequence[str]) -> str | None:
     """Discard deliveries whose rows are marked. Return what remains to do, if anything."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             for pause_s in (0, *[1] * HELD_S):
                 await asyncio.sleep(pause_s)
                 # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
-                delivery_ids = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
-                if not delivery_ids:
+                held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
+                stored = _with(State.STORED, await rows.states(held))  # these end with their acknowledgement
+                if not (delivery_ids := sorted(set(held).difference(stored))):
                     return None
     except OrbitError as error:
         return f"Orbit has not discarded all deliveries: {sentence(error)}; {LATER}"
