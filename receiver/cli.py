@@ -20,7 +20,7 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.output import write_lines
 from orbit.runtime.process import systemd
-from orbit.runtime.shutdown import shutdown_signals
+from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
 from orbit.terminal.options import AddressOption
@@ -77,6 +77,9 @@ main.add_command(replay)
 main.add_command(verify)
 main.add_command(rebuild_view)
 main.add_command(reprocess)
+main.add_command(status)
+main.add_command(show)
+main.add_command(tail)
 
 
 @main.command("init", epilog=examples("receiver init --subscribe"))
@@ -98,10 +101,10 @@ def init_command(*, subscribing: bool) -> None:
     """
     if subscribing:
         settings = read_settings(load)
-        _create_tables(settings.dsn, again=True)
+        run(_create_tables(settings.dsn, again=True))
         _subscribe(settings)
     else:
-        _create_tables(read_settings(load_dsn))
+        run(_create_tables(read_settings(load_dsn)))
         say("next: create a subscription with `receiver init --subscribe`, then run `receiver consume`")
 
 
@@ -143,25 +146,20 @@ def consume_command(http: Address | None, page: Address | None) -> None:
     run_consume(settings, http=http, page=None if page is None else _page(page))
 
 
-main.add_command(status)
-main.add_command(show)
-main.add_command(tail)
-
-
 def run_demo(settings: Settings) -> None:
     """Run the demo. Print its two lines after everything in them was checked."""
 
     warn_of_exposure(settings.dsn)
 
-    async def work() -> tuple[str, str] | None:
-        with shutdown_signals(STOP_S, _interrupted) as shutdown:
-            report = await demo(settings, shutdown.drain)
-        return None if report is None else report.lines()
+    async def show_lines(shutdown: Shutdown) -> None:
+        write_lines(*await demo(settings, shutdown.drain))
 
-    lines = run(work())
-    if lines is None:
+    async def work() -> bool:
+        with shutdown_signals(STOP_S, _interrupted) as shutdown:
+            return await shutdown.unless(show_lines(shutdown))
+
+    if not run(work()):
         raise SystemExit(_interrupted())
-    write_lines(*lines)
 
 
 def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page: ServePage | None = None) -> None:
@@ -204,20 +202,14 @@ def _interrupted(_signals: int = 1) -> int:
     return INTERRUPTED
 
 
-def _create_tables(dsn: DSN, *, again: bool = False) -> None:
+async def _create_tables(dsn: DSN, *, again: bool = False) -> None:
     """Create the tables and print the result. With `again`, tables that exist are no error."""
-
-    async def work() -> int | None:
-        try:
-            return await init(dsn)
-        except AlreadyInstalled:
-            if not again:
-                raise
-            return None
-
     warn_of_exposure(dsn)
-    foreign_keys = run(work())
-    if foreign_keys is None:
+    try:
+        foreign_keys = await init(dsn)
+    except AlreadyInstalled:
+        if not again:
+            raise
         say("the tables already exist and were not changed; after an upgrade, run: receiver migrate")
     else:
         write_lines(f"receiver_schema_initialized=true foreign_keys={foreign_keys}")

@@ -8,7 +8,6 @@ success, the demo's subscription is paused.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -25,9 +24,9 @@ from orbit.sdk import (
     TaskState,
     new_operation_key,
 )
+from receiver.inbox.look import Look
 from receiver.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.inbox.queue import InboxQueue
-from receiver.inbox.statements import SELECT_VIEW
 from receiver.inbox.store import Store
 from receiver.setup.binding import read_database
 from receiver.setup.startup import check_at_start
@@ -47,31 +46,6 @@ class DemoFailed(Exception):
     """A check failed; the message says which. Everything stays for inspection."""
 
 
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The result of the demo. All fields were read from the databases and the consumer; none is assumed."""
-
-    task_id: str
-    state: str
-    inbox_duplicate: bool
-    applied_events: int
-    ack_confirmed: int
-    pending: int
-    subscription_enabled: bool
-
-    def lines(self) -> tuple[str, str]:
-        """The two lines of `receiver demo`."""
-        duplicate, enabled = _word(self.inbox_duplicate), _word(self.subscription_enabled)
-        return (
-            f"task={self.task_id} state={self.state} inbox_duplicate={duplicate} applied_events={self.applied_events}",
-            f"ack_confirmed={self.ack_confirmed} pending={self.pending} subscription_enabled={enabled}",
-        )
-
-
-def _word(value: bool) -> str:
-    return "true" if value else "false"
-
-
 class Demo:
     """One run. `interrupted` ends waits between database attempts."""
 
@@ -88,8 +62,8 @@ class Demo:
         self._handled: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._repeated: Applied | None = None
 
-    async def run(self) -> Report:
-        """Run the whole demo and return its report.
+    async def run(self) -> tuple[str, str]:
+        """Run the whole demo and return its two lines. All values in them were read; none is assumed.
 
         Raises DemoFailed, DatabaseRefused, OrbitError and NotCommitted. When cancelled, it stops the consumer within 5
         s. Everything stays for inspection.
@@ -110,14 +84,10 @@ class Demo:
         state, applied_events = await self._read_view(event_id)
         assert self._repeated is not None
         paused = await self._client.pause_subscription(subscription_id)
-        return Report(
-            task_id=self._task_id,
-            state=state,
-            inbox_duplicate=self._repeated.duplicate,
-            applied_events=applied_events,
-            ack_confirmed=counts.acknowledged,
-            pending=counts.pending,
-            subscription_enabled=paused.enabled,
+        duplicate, enabled = str(self._repeated.duplicate).lower(), str(paused.enabled).lower()
+        return (
+            f"task={self._task_id} state={state} inbox_duplicate={duplicate} applied_events={applied_events}",
+            f"ack_confirmed={counts.acknowledged} pending={counts.pending} subscription_enabled={enabled}",
         )
 
     async def subscribe(self) -> str:
@@ -197,24 +167,19 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        key = {
-            "consumer_name": self._settings.consumer_name,
-            "queue_id": self._queue_id,
-            "task_id": self._task_id,
-        }
-        row = await self._lane.read(lambda tx: tx.fetch_one(SELECT_VIEW, key), budget_s=READ_S)
-        if row is None:
+        view = await Look(self._lane, **self._settings.scope, budget_s=READ_S).view(self._task_id)
+        if view is None:
             raise DemoFailed("the task has no view")
-        state, version, last_event_id, applied_events = row
-        if (state, last_event_id, applied_events) != (TaskState.CANCELLED, event_id, 1):
+        if (view.state, view.last_event_id, view.applied_events) != (TaskState.CANCELLED, event_id, 1):
             raise DemoFailed(
-                f"the view is {state} at version {version} by event {last_event_id}, {applied_events} applied"
+                f"the view is {view.state} at version {view.task_version} by event {view.last_event_id},"
+                f" {view.applied_events} applied"
             )
-        return str(state), int(applied_events)
+        return view.state, view.applied_events
 
 
-async def demo(settings: Settings, interrupted: asyncio.Event) -> Report | None:
-    """Run the demo within 20 s, plus 5 s to stop its consumer. Return None if it was interrupted.
+async def demo(settings: Settings, interrupted: asyncio.Event) -> tuple[str, str]:
+    """Run the demo within 20 s, plus 5 s to stop its consumer. Return its two lines. Safe to cancel.
 
     Raises the exceptions of `Demo.run`, and DemoFailed if the time is over.
     """
@@ -222,17 +187,8 @@ async def demo(settings: Settings, interrupted: asyncio.Event) -> Report | None:
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-demo") as lane,
     ):
-        running = asyncio.create_task(Demo(settings, client, lane, interrupted=interrupted).run(), name="demo")
-        waiting = asyncio.create_task(interrupted.wait(), name="demo-interrupted")
         try:
-            await asyncio.wait({running, waiting}, timeout=TOTAL_S, return_when=asyncio.FIRST_COMPLETED)
-            late = not running.done()
-        finally:
-            for task in (running, waiting):
-                task.cancel()
-            await asyncio.wait({running, waiting})
-        if interrupted.is_set() and late:
-            return None
-        if late:
-            raise DemoFailed(f"it did not finish within {TOTAL_S:.0f} s")
-        return running.result()
+            async with asyncio.timeout(TOTAL_S):
+                return await Demo(settings, client, lane, interrupted=interrupted).run()
+        except TimeoutError:
+            raise DemoFailed(f"it did not finish within {TOTAL_S:.0f} s") from None
