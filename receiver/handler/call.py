@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from sqlalchemy.exc import StatementError
 
@@ -52,15 +52,12 @@ OnResult: TypeAlias = Callable[[Transaction, "Event"], Awaitable[None]]
 def load_handler(name: str) -> OnResult:
     """Import the function `package.module:function`, also from the current folder. Raises SettingsError."""
     try:
-        found: Any = load_named(name)
+        found = load_named(name)
     except NotFound as error:
-        problem = str(error)
-    else:
-        problem = unsuitable(found)
-    if problem:
+        raise SettingsError(VARIABLE, str(error)) from None
+    if problem := unsuitable(found):
         raise SettingsError(VARIABLE, problem)
-    handler: OnResult = found
-    return handler
+    return cast("OnResult", found)
 
 
 def unsuitable(found: object) -> str:

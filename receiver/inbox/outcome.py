@@ -82,13 +82,9 @@ class Discarded(EventRefused):
 
 
 class InvalidEvent(EventRefused):
-    """The event does not belong into this inbox. `reason` is a fixed text."""
+    """The event does not belong into this inbox. The message is a fixed text."""
 
     outcome = Outcome.INVALID
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
 
 
 class EventConflict(EventRefused):

@@ -110,11 +110,8 @@ receiver_state: Final = Table(
     **_OPTIONS,
 )
 
-TABLES: Final = (receiver_inbox, receiver_task_views)
-"""The tables that a receiver cannot work without."""
-
-SHAPES: Final = {table.name: expected_shape(table) for table in TABLES}
-"""The expected shapes of both tables."""
+SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
+"""The expected shapes of the two tables that a receiver cannot work without."""
 
 QUARANTINE_SHAPE: Final = {receiver_quarantine.name: expected_shape(receiver_quarantine)}
 """The expected shape of the quarantine. Without this table, refused events are only logged."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
+from receiver.inbox.schema import metadata
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,13 +67,7 @@ def too_much(grants: Iterable[str], database: str) -> list[str]:
         grant = _GRANT.match(line)
         if grant is None or not _covers(grant["database"], database):
             continue
-        if grant["table"] in {
-            "*",
-            "`receiver_inbox`",
-            "`receiver_task_views`",
-            "`receiver_quarantine`",
-            "`receiver_state`",
-        }:
+        if grant["table"] == "*" or grant["table"].strip("`") in metadata.tables:
             given = {one.strip() for one in grant["privileges"].split(",")}
             found |= set(TOO_MUCH) if "ALL PRIVILEGES" in given else given & {*TOO_MUCH}
     return [one for one in TOO_MUCH if one in found]

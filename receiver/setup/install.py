@@ -8,7 +8,7 @@ from orbit.mysql.errors import TABLE_EXISTS, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.inbox.access import Rows, sql
-from receiver.inbox.schema import PLATFORM_TABLES, TABLES, ddl, metadata
+from receiver.inbox.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
 from receiver.setup.migrate import STEPS, define
 
 if TYPE_CHECKING:
@@ -30,19 +30,6 @@ class InstallRefused(Exception):
 
 class AlreadyInstalled(InstallRefused):
     """The database already has the tables, perhaps those of an older version."""
-
-
-def refusal(present: frozenset[str]) -> str | None:
-    """Return why a database with these tables is refused, or None. No I/O.
-
-    Existing tables are never changed or repaired. If an earlier `init` failed in the middle, a person must check them.
-    """
-    existing = sorted(present & metadata.tables.keys())
-    if existing:
-        return f"the table {existing[0]} already exists; run init only once for a database"
-    if present >= PLATFORM_TABLES:
-        return "the database has the platform's tables; the receiver needs a separate database"
-    return None
 
 
 async def init(dsn: DSN) -> int:
@@ -67,7 +54,10 @@ async def init(dsn: DSN) -> int:
 
 
 async def _check_present(lane: Lane) -> None:
-    present = frozenset(row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT))
-    reason = refusal(present)
-    if reason is not None:
-        raise (AlreadyInstalled if present >= {table.name for table in TABLES} else InstallRefused)(reason)
+    """Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them."""
+    present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT)}
+    if existing := sorted(present & metadata.tables.keys()):
+        refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
+        raise refused(f"the table {existing[0]} already exists; run init only once for a database")
+    if present >= PLATFORM_TABLES:
+        raise InstallRefused("the database has the platform's tables; the receiver needs a separate database")

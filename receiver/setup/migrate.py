@@ -24,6 +24,7 @@ from orbit.mysql.connection.session import for_server
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
+from receiver.inbox.access import sql
 from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
 
 if TYPE_CHECKING:
@@ -36,12 +37,9 @@ LOCK_S: Final = 10
 CALL_S: Final = 60.0
 
 _TIMES: Final = LaneTimes(statement_s=CALL_S)
-_LOCK: Final = Statement(
-    "SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), %s)", ("seconds",)
-)
-_COMMENT: Final = Statement(
-    "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = %s",
-    ("table",),
+_LOCK: Final = sql("SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), $seconds)")
+_COMMENT: Final = sql(
+    "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
 )
 _VERSION: Final = re.compile(r"Result Inbox, version (\d{1,4})")
 
@@ -79,20 +77,6 @@ STEPS: Final[tuple[Step, ...]] = (
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
 
-def missing(version: int, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
-    """Return the steps that tables of this version still need. No I/O."""
-    return [step for step in steps if step.version > version]
-
-
-def shapes_of(version: int, steps: Sequence[Step] = STEPS) -> dict[str, TableShape]:
-    """Return how the tables of this version must be. No I/O."""
-    shapes = dict(SHAPES)
-    for step in steps:
-        if step.version <= version:
-            shapes |= step.shapes
-    return shapes
-
-
 async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEPS) -> Sequence[Step]:
     """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
 
@@ -104,7 +88,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
         done: list[Step] = []
         while True:
             version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
-            left = missing(version, steps)
+            left = [step for step in steps if step.version > version]
             if check or not left:
                 return left if check else done
             if done and left[0] is done[-1]:
@@ -127,7 +111,10 @@ async def _examine(transaction: Transaction, steps: Sequence[Step], *, lock: boo
         if not locked:
             raise MigrationRefused("another migration of this database is still running; wait until it has ended")
     version = await _read_version(transaction)
-    wanted = shapes_of(version, steps)
+    wanted = dict(SHAPES)
+    for step in steps:
+        if step.version <= version:
+            wanted |= step.shapes
     found = await read_tables(transaction, wanted)
     if not found.keys() & SHAPES.keys():
         raise MigrationRefused("the database does not have the receiver's tables; run: receiver init")
