@@ -11,7 +11,7 @@ from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from receiver.commands.progress import progress
-from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
+from receiver.commands.run import FAILURE, log_level_option, say, with_settings
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     " that the stored events are right.",
 )
 @log_level_option
-def rebuild_view(task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
+@with_settings(load_dsn)
+async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Repair views that do not fit the stored events.
 
     It prints the number of changes. Receivers can go on meanwhile. It deletes nothing, and does not change views whose
@@ -40,22 +41,7 @@ def rebuild_view(task_id: str | None, *, dry_run: bool, include_refused: bool) -
 
     The exit code is 0 if no problems remain, and 1 otherwise.
     """
-    dsn = read_settings(load_dsn)
     warn_of_exposure(dsn)
-    changes, left, left_out = run(_rebuild(dsn, task_id, dry_run=dry_run, include_refused=include_refused))
-    write_lines(f"{'would_change' if dry_run else 'changed'}={changes}")
-    for one in sorted(left_out):
-        say(f"left out: task {one}, because a refused event of it waits for a person")
-    if left_out:
-        say("to see which event is right, run: receiver quarantine list")
-    if left:
-        say(f"problems that the inbox cannot repair: {left}; to list them, run: receiver verify")
-    if left or left_out:
-        raise SystemExit(FAILURE)
-
-
-async def _rebuild(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> tuple[int, int, set[str]]:
-    """Return the numbers of changes and of problems that remain, and the tasks that are left out."""
     changes = left = 0
     left_out: set[str] = set()
     async with Reader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
@@ -73,4 +59,12 @@ async def _rebuild(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refu
             views = [await reader.views_of(scope, [task_id]) for scope in scopes]
             if not any(views):
                 say(f"nothing to rebuild: task {task_id} has no stored event and no view")
-    return changes, left, left_out
+    write_lines(f"{'would_change' if dry_run else 'changed'}={changes}")
+    for one in sorted(left_out):
+        say(f"left out: task {one}, because a refused event of it waits for a person")
+    if left_out:
+        say("to see which event is right, run: receiver quarantine list")
+    if left:
+        say(f"problems that the inbox cannot repair: {left}; to list them, run: receiver verify")
+    if left or left_out:
+        raise SystemExit(FAILURE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -180,12 +180,9 @@ def _read_instance(ready: bytes, page: bytes) -> dict[str, Any]:
 
 
 def _get(http: Address, path: str) -> bytes:
-    connection = HTTPConnection(*http, timeout=ANSWER_S)
-    try:
+    with closing(HTTPConnection(*http, timeout=ANSWER_S)) as connection:
         connection.request("GET", path)
         return connection.getresponse().read()
-    finally:
-        connection.close()
 
 
 async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) -> dict[str, Any] | str:

@@ -15,11 +15,12 @@ from orbit.terminal.examples import examples
 from orbit.terminal.lines import shown
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.looking import EVENT_FIRST, looking, members_of
-from receiver.commands.run import read_settings, run, say
+from receiver.commands.run import say, with_settings
 from receiver.settings import load
 
 if TYPE_CHECKING:
     from receiver.inbox.look import Look, StoredEvent
+    from receiver.settings import Settings
 
 PAGE: Final = 200
 """At most this many events are read at a time."""
@@ -56,39 +57,35 @@ class Tail:
     "-n", "--lines", type=click.IntRange(0, PAGE), default=10, show_default=True, help="Number of earlier events."
 )
 @json_option
-def tail(lines: int, *, as_json: bool) -> None:
+@with_settings(load)
+async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print events when they are stored, until Ctrl-C.
 
     This shows the events of all instances with this RECEIVER_NAME and queue, but not those that were refused; the log
     has them. An inbox with many rows needs an index for this; the command tells you which.
     """
     configure_logging("WARNING")
-    settings = read_settings(load)
-    out = Printer(as_json, one_by_one=True)
+    with shutdown_signals(STOP_S) as shutdown:
+        await shutdown.unless(_follow(settings, lines, Printer(as_json, one_by_one=True)))
 
-    async def follow() -> None:
-        async with looking(settings) as (look, _):
-            source = Tail(look)
-            away = False
-            while not reader_left():
-                try:
-                    events, missed = await source.next(lines)
-                except NotCommitted as error:
-                    if not error.kind.passes:
-                        raise
-                    if not away:
-                        say(f"{error}; trying again")
-                    away = True
-                else:
-                    away = False
-                    if missed:
-                        say(f"more than {PAGE} events at a time; some are left out")
-                    for event in events:
-                        out.members(shown(members_of(event), first=EVENT_FIRST))
-                await asyncio.sleep(PAUSE_S)
 
-    async def work() -> None:
-        with shutdown_signals(STOP_S) as shutdown:
-            await shutdown.unless(follow())
-
-    run(work())
+async def _follow(settings: Settings, lines: int, out: Printer) -> None:
+    async with looking(settings) as (look, _):
+        source = Tail(look)
+        away = False
+        while not reader_left():
+            try:
+                events, missed = await source.next(lines)
+            except NotCommitted as error:
+                if not error.kind.passes:
+                    raise
+                if not away:
+                    say(f"{error}; trying again")
+                away = True
+            else:
+                away = False
+                if missed:
+                    say(f"more than {PAGE} events at a time; some are left out")
+                for event in events:
+                    out.members(shown(members_of(event), first=EVENT_FIRST))
+            await asyncio.sleep(PAUSE_S)
