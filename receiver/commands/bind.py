@@ -16,7 +16,7 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from receiver.commands.run import say, with_settings
 from receiver.consume.run import find_subscription
-from receiver.repair.prune.pruned import note_pruned
+from receiver.inbox.state import note_pruned
 from receiver.settings import load_consume
 from receiver.setup.binding import OLDER_NODE, rebind
 from receiver.setup.probe import Probe

@@ -14,9 +14,7 @@ from orbit.terminal.lines import printable
 from receiver.consume.demo import DemoFailed
 from receiver.consume.run import SubscriptionRefused
 from receiver.inbox.look import TooLarge
-from receiver.repair.prune.prune import PruneRefused
-from receiver.repair.replay import ReplayRefused
-from receiver.repair.reprocess.run import ReprocessRefused
+from receiver.repair import RepairRefused
 from receiver.settings import DSN_VARIABLE
 from receiver.setup.binding import BindingRefused
 from receiver.setup.install import InstallRefused
@@ -29,9 +27,7 @@ EXPECTED: Final = (
     DemoFailed,
     InstallRefused,
     MigrationRefused,
-    PruneRefused,
-    ReplayRefused,
-    ReprocessRefused,
+    RepairRefused,
     BindingRefused,
     DatabaseRefused,
     SubscriptionRefused,

@@ -22,8 +22,6 @@ from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
     from orbit.mysql.dsn import DSN
     from receiver.settings import Settings
 
@@ -85,7 +83,8 @@ async def _prune(
         async with Pruner(dsn, **settings.scope, progress=shown, state_dsn=settings.dsn) as pruner:
             limit = horizon.oldest if whole_tasks else horizon.pending
             before = await pruner.before(older_than, limit)
-            _explain(before, limit)
+            if limit is not None and before == limit.replace(tzinfo=None):  # Orbit decides, and not the option
+                say(f"only events from before {format_time(before)} are removed, because Orbit still has later ones")
             if not await pruner.has_events():
                 whose = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
                 say(f"the database in {variable} has no events for {whose}; check that it is the right one")
@@ -95,9 +94,3 @@ async def _prune(
             if whole_tasks:
                 return await pruner.tasks(before, dry_run=dry_run)
             return await pruner.results(before, without=horizon.given, dry_run=dry_run)
-
-
-def _explain(before: datetime, limit: datetime | None) -> None:
-    """Say so if Orbit, and not the option, decides how old is old enough."""
-    if limit is not None and before == limit.replace(tzinfo=None):
-        say(f"only events from before {format_time(before)} are removed, because Orbit still has later ones")

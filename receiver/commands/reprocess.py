@@ -23,8 +23,9 @@ from receiver.commands.run import USAGE, fail, log_level_option, read_settings, 
 from receiver.handler.call import VARIABLE, OnResult, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
+from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import Index
-from receiver.repair.reprocess.run import BUDGET_S, Position, ReprocessRefused, Run
+from receiver.repair.reprocess.run import BUDGET_S, Position, Run
 from receiver.repair.verify.reading import Reader
 from receiver.settings import load, warn_of_exposure
 from receiver.setup.startup import check_again
@@ -68,7 +69,7 @@ async def _reprocess(settings: Settings, name: str, handler: OnResult, *, detail
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_again(lane)
             if reason := await state.usable(lane):
-                raise ReprocessRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
+                raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             async with Reader(settings.dsn) as reader:
                 size = await reader.size()
             with closing(Index()) as index:
@@ -77,9 +78,9 @@ async def _reprocess(settings: Settings, name: str, handler: OnResult, *, detail
         if details and failed.error is not None:
             for line in "".join(traceback.format_exception(failed.error)).splitlines():
                 say(printable(line))
-        raise ReprocessRefused(f"{failed}; correct it, and repeat the command to go on") from None
+        raise RepairRefused(f"{failed}; correct it, and repeat the command to go on") from None
     except sqlite3.OperationalError as error:
-        raise ReprocessRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
+        raise RepairRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
 
 
 async def _finish(work: Run, index: Index, size: int) -> Position:

@@ -8,11 +8,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
-from orbit.mysql.statement import Statement
+from orbit.protocol.json.values import format_time, parse_time
+from receiver.inbox.access import sql
 from receiver.inbox.schema import STATE_SHAPE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from datetime import datetime
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -20,17 +22,18 @@ if TYPE_CHECKING:
 
 CALL_S: Final = 10.0
 
-_KEY: Final = ("consumer_name", "queue_id", "name")
-_SELECT: Final = "SELECT value FROM receiver_state WHERE consumer_name = %s AND queue_id = %s AND name = %s"
-_READ: Final = Statement(_SELECT, _KEY)
-_LOCK: Final = Statement(f"{_SELECT} FOR UPDATE", _KEY)
+_PRUNED_UNTIL: Final = "pruned_until"
+
+_SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
+_READ: Final = sql(_SELECT)
+_LOCK: Final = sql(f"{_SELECT} FOR UPDATE")
 _INSERT: Final = (
     "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
-    " VALUES (%s, %s, %s, %s, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
+    " VALUES ($consumer_name, $queue_id, $name, $value, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
 )
-_WRITE: Final = Statement(f"{_INSERT} value = new.value, updated_at = new.updated_at", (*_KEY, "value"))
-_KEEP: Final = Statement(f"{_INSERT} value = receiver_state.value", (*_KEY, "value"))
-_PRIVILEGES: Final = Statement(
+_WRITE: Final = sql(f"{_INSERT} value = new.value, updated_at = new.updated_at")
+_KEEP: Final = sql(f"{_INSERT} value = receiver_state.value")
+_PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
 )
@@ -53,6 +56,22 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
     stored = await read(transaction, scope, name)
     assert stored is not None
     return stored
+
+
+async def pruned_until(transaction: Transaction, scope: Mapping[str, str], *, lock: bool = False) -> datetime | None:
+    """Return up to which event `prune --tasks` has removed rows, or None. The inbox no longer recognises these events.
+
+    The time is an event's own `occurred_at`, so the clocks of the two databases need not agree.
+    """
+    text = await read(transaction, scope, _PRUNED_UNTIL, lock=lock)
+    return parse_time(text, _PRUNED_UNTIL) if text else None
+
+
+async def note_pruned(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+    """Move the time of `pruned_until` forward, never back."""
+    before = await pruned_until(transaction, scope, lock=True)
+    if before is None or before < until:
+        await write(transaction, scope, _PRUNED_UNTIL, format_time(until))
 
 
 async def usable(lane: Lane | LanePool) -> str | None:

@@ -12,7 +12,8 @@ from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import DeliveryState, HTTPError
+from orbit.sdk import DeliveryState
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
@@ -106,12 +107,7 @@ def cause_of(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None
 
 async def failures_of(client: OrbitClient, subscription_id: str) -> Failures | None:
     """Count the failed deliveries, or return None if the node is too old. Raises OrbitError. Safe to cancel."""
-    try:
-        return await client.list_failures(subscription_id)
-    except HTTPError as error:
-        if error.status not in {404, 405}:
-            raise
-        return None
+    return await unless_older(client.list_failures(subscription_id))
 
 
 async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:

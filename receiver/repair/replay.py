@@ -25,20 +25,19 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.inbox import state
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
+from receiver.inbox.state import pruned_until, usable
 from receiver.inbox.store import CALL_S, Store
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
-from receiver.repair.prune.pruned import pruned_until
+from receiver.repair import RepairRefused
 from receiver.setup.binding import admit
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
     from datetime import datetime
-    from typing import Any
 
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
@@ -50,10 +49,6 @@ PATIENCE_S: Final = 30.0
 """So long one request or one event is tried again."""
 
 _log: Final = get_logger(__name__)
-
-
-class ReplayRefused(Exception):
-    """Nothing can be replayed. The message says why."""
 
 
 class Selection(NamedTuple):
@@ -106,7 +101,7 @@ async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIter
 class Replay:
     """Replays events of one subscription. Refused ones go into the quarantine, and the rest goes on.
 
-    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    The methods raise RepairRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
 
     def __init__(
@@ -131,7 +126,7 @@ class Replay:
             if error.code != ErrorCode.NOT_FOUND:
                 raise
             await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
-            raise ReplayRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
+            raise RepairRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
         if page.removed_until is not UNSET:
             self.counts.removed_until = parse_time(page.removed_until, "removed_until")
         return page
@@ -145,10 +140,10 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The steps of `progress` add up to about its `total`."""
-        has_state = await state.usable(self._aside) is None
+        has_state = await usable(self._aside) is None
         if not has_state and not dry_run and selection.source is ReplaySource.EARLIER:
             # No delivery keeps `prune --tasks` from removing these, and it could not record that it has.
-            raise ReplayRefused(
+            raise RepairRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
@@ -174,7 +169,12 @@ class Replay:
                 await self._store_batch(batch)
                 progress(len(batch))
 
-        await _together([fetch(), store()])
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fetch())
+                group.create_task(store())
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None  # the first error has ended the other task
 
     async def _missing(self, entries: list[ReplayEntry], discarded: set[str], *, has_state: bool) -> list[ReplayEntry]:
         stored = await self._inbox.recorded([one.event_id for one in entries])
@@ -265,13 +265,3 @@ def _chains(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[Repl
         root = roots.setdefault(event.task_id, roots.get(origin, origin))
         chains.setdefault(root, []).append((entry, event))
     return iter(chains.values())
-
-
-async def _together(works: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run all. The first error ends the others, and is raised as it is."""
-    try:
-        async with asyncio.TaskGroup() as group:
-            for work in works:
-                group.create_task(work)
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None

@@ -10,7 +10,7 @@ first writer wins.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
@@ -40,9 +40,10 @@ UNNOTICED: Final = "a wrong name or database, or one that went back, can go unno
 
 _TRIES: Final = 4
 _PAUSE_S: Final = 0.1
-_NO_SUCH_ROUTE: Final = frozenset({404, 405})
 # With the port, because servers that were copied from one data directory share their UUID.
 _LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
+
+T = TypeVar("T")
 
 _log: Final = get_logger(__name__)
 
@@ -120,7 +121,7 @@ async def bind(
         database_id = await _remember(lane, settings, proposed, handler=handler or None)
     request = _request(settings, database_id, database.location)
     if request.binding() != bound:
-        bound = await _unless_older(client.bind_subscription(settings.subscription_id, request))
+        bound = _binding(await unless_older(client.bind_subscription(settings.subscription_id, request)))
         _require(bound, database._replace(database_id=database_id), settings)
         if bound is None:
             _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
@@ -144,7 +145,7 @@ async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> 
         raise BindingRefused(f"{database.unusable}; {MIGRATE}")
     database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
     request = _request(settings, database_id, database.location)
-    bound = await _unless_older(client.rebind_subscription(settings.subscription_id, request))
+    bound = _binding(await unless_older(client.rebind_subscription(settings.subscription_id, request)))
     # Only now, so that a credential without the permission cannot make the database forget its handler.
     await _remember(lane, settings, database_id, handler=request.handler)
     return bound
@@ -170,12 +171,15 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
             _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 
 
-async def _unless_older(call: Awaitable[Subscription]) -> Binding | None:
+async def unless_older(call: Awaitable[T]) -> T | None:
+    """Return Orbit's answer about a subscription, or None if the node is too old to have the route.
+
+    The caller must read the subscription too. None is ever removed, so it is then the route that is missing.
+    """
     try:
-        return _binding(await call)
+        return await call
     except HTTPError as error:
-        # The subscription was read a moment ago, and none is ever removed. So it is the route that is missing.
-        if error.status not in _NO_SUCH_ROUTE:
+        if error.status not in {404, 405}:
             raise
         return None
 
@@ -191,5 +195,5 @@ def _request(settings: ConsumeSettings, database_id: str, location: str) -> Bind
     )
 
 
-def _binding(subscription: Subscription) -> Binding | None:
-    return None if subscription.binding is UNSET else subscription.binding
+def _binding(subscription: Subscription | None) -> Binding | None:
+    return None if subscription is None or subscription.binding is UNSET else subscription.binding

@@ -6,18 +6,17 @@ commits in the transaction that has seen those rows. If the database goes back, 
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from orbit.protocol.http.acknowledged import Checkpoint
-from orbit.sdk import HTTPError
 from receiver.inbox import event_sql, state, view_sql
 from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.state import pruned_until
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.frozen import frozen
-from receiver.repair.prune.pruned import pruned_until
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -77,7 +76,7 @@ class LossCheck:
         if not event_ids:
             return set()
         found = await Quarantine(self._lanes, **self._scope).discarded() & {*event_ids}
-        if until := await if_migrated(self._lanes.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S)):
+        if until := await if_migrated(self._lanes.read(lambda tx: pruned_until(tx, self._scope), budget_s=CALL_S)):
             async for event in frozen(self._client, self._subscription_id, event_ids):
                 if event.occurred_at <= until:
                     found.add(event.event_id)
@@ -103,11 +102,8 @@ class LossCheck:
             place = page.next
 
     async def _page(self, since: Checkpoint) -> AcknowledgedPage:
-        try:
-            return await self._client.list_acknowledged(self._subscription_id, since)
-        except HTTPError as error:
-            if error.status not in {404, 405}:
-                raise
+        if page := await unless_older(self._client.list_acknowledged(self._subscription_id, since)):
+            return page
         await self._client.get_subscription(self._subscription_id)  # raises if this is what was not found
         raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
 
@@ -136,13 +132,10 @@ class LossCheck:
             )
         except msgspec.DecodeError:
             return _Checked()
-        return checked if await self._holds(tx, checked) else _Checked()
-
-    async def _holds(self, tx: Transaction, checked: _Checked) -> bool:
         if not checked.newest:
-            return True
+            return checked
         ((_, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, self._given([checked.newest.rpartition(" ")[2]]))
-        return bool(newest == checked.newest)
+        return checked if newest == checked.newest else _Checked()
 
     def _given(self, event_ids: list[str]) -> dict[str, str]:
         return {**self._scope, "event_ids": msgspec.json.encode(event_ids).decode()}

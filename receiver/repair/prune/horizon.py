@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.observe.backlog import deliveries_in
-from receiver.repair.prune.prune import PruneRefused
+from receiver.repair import RepairRefused
 
 if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
@@ -34,33 +34,27 @@ class Horizon(NamedTuple):
 async def read_horizon(client: OrbitClient) -> Horizon:
     """Ask for all subscriptions of the application on its queue. Safe to cancel.
 
-    Raises OrbitError, and PruneRefused without any subscription: the events then came through those of another
+    Raises OrbitError, and RepairRefused without any subscription: the events then came through those of another
     application, and only that can ask about them.
     """
     subscriptions = (await client.list_subscriptions()).subscriptions
     if not subscriptions:
-        raise PruneRefused("Orbit has no subscription for these credentials; use those of `receiver consume`")
-    found = [await _of_one(client, one.subscription_id) for one in subscriptions]
-    return Horizon(
-        pending=min((one.pending for one in found if one.pending is not None), default=None),
-        given=frozenset().union(*(one.given for one in found)),
-        oldest=min((one.oldest for one in found if one.oldest is not None), default=None),
-    )
+        raise RepairRefused("Orbit has no subscription for these credentials; use those of `receiver consume`")
+    given: set[str] = set()
+    pending: list[DeliveryRecord] = []
+    oldest: list[DeliveryRecord] = []
+    for subscription_id in (one.subscription_id for one in subscriptions):
+        first, first_pending, leased, expired = await asyncio.gather(
+            client.list_deliveries(subscription_id, limit=1),
+            client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
+            deliveries_in(client, subscription_id, DeliveryState.LEASED),
+            deliveries_in(client, subscription_id, DeliveryState.EXPIRED),
+        )
+        oldest += first.deliveries
+        pending += first_pending.deliveries
+        given.update(one.event_id for one in (*leased, *expired))
+    return Horizon(pending=_earliest(pending), given=frozenset(given), oldest=_earliest(oldest))
 
 
-async def _of_one(client: OrbitClient, subscription_id: str) -> Horizon:
-    oldest, pending, leased, expired = await asyncio.gather(
-        client.list_deliveries(subscription_id, limit=1),
-        client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
-        deliveries_in(client, subscription_id, DeliveryState.LEASED),
-        deliveries_in(client, subscription_id, DeliveryState.EXPIRED),
-    )
-    return Horizon(
-        pending=_first(pending.deliveries),
-        given=frozenset(one.event_id for one in (*leased, *expired)),
-        oldest=_first(oldest.deliveries),
-    )
-
-
-def _first(deliveries: list[DeliveryRecord]) -> datetime | None:
-    return parse_time(deliveries[0].created_at, "created_at") - MARGIN if deliveries else None
+def _earliest(deliveries: list[DeliveryRecord]) -> datetime | None:
+    return min((parse_time(one.created_at, "created_at") - MARGIN for one in deliveries), default=None)

@@ -27,7 +27,7 @@ from receiver.inbox.access import Rows, again
 from receiver.inbox.body import Body, body_of, without_result
 from receiver.inbox.look import SIZES
 from receiver.quarantine import rows as quarantine
-from receiver.repair.prune.pruned import note_pruned
+from receiver.repair import RepairRefused
 from receiver.repair.prune.removal import OldEvent, OldView, removable
 
 if TYPE_CHECKING:
@@ -48,10 +48,6 @@ _TRIES: Final = 10
 _PAUSE_S: Final = 1.0
 
 _LOCK: Final = Statement("SELECT GET_LOCK(CONCAT('receiver-prune-', LEFT(SHA2(DATABASE(), 256), 32)), 0)")
-
-
-class PruneRefused(Exception):
-    """Nothing can be removed now. The message says why."""
 
 
 class Pruned(NamedTuple):
@@ -77,7 +73,7 @@ _task_of: Final = msgspec.json.Decoder(_TaskOf)
 class Pruner:
     """Removes what is old from the rows of one consumer and queue. Use it as a context.
 
-    `progress` is called with the number of rows that were looked at. All methods raise PruneRefused, NotCommitted and
+    `progress` is called with the number of rows that were looked at. All methods raise RepairRefused, NotCommitted and
     CommitUnconfirmed. They are safe to cancel and to repeat.
 
     `state_dsn` is an account that may write `receiver_state`, because the one that deletes need not have INSERT.
@@ -180,7 +176,7 @@ class Pruner:
         if not dry_run:
             if removal.events and self._has_state:
                 # This commits first, so a replay never sees the rows gone without it.
-                note = partial(note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
+                note = partial(state.note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
                 await self._state.run(note, budget_s=_TIMES.statement_s)
             for task_id, count in removal.counts.items():
                 await tx.execute(view_sql.SET_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
@@ -212,7 +208,7 @@ class Pruner:
     async def _run(self, work: Callable[[Transaction], Awaitable[Pruned]], *, dry_run: bool) -> Pruned:
         async def locked(tx: Transaction) -> Pruned:
             if await tx.fetch(_LOCK) != [(1,)]:
-                raise PruneRefused("another `receiver prune` of this database is running; wait until it has ended")
+                raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")
             return await work(tx)
 
         begun = time.monotonic()

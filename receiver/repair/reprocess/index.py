@@ -6,19 +6,12 @@ The subject of an event is its key, which a task shares with its manual retries.
 from __future__ import annotations
 
 import sqlite3
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from orbit.protocol.events.event import Event
-
-
-class Entry(NamedTuple):
-    """A stored event without its text."""
-
-    event_id: str
-    size: int
 
 
 class Index:
@@ -55,14 +48,14 @@ class Index:
         """Return how many due events the later subjects have."""
         return int(self._db.execute("SELECT COUNT(*) FROM events WHERE subject > ? AND due", (after,)).fetchone()[0])
 
-    def batch(self, after: str, subjects: int, size: int) -> dict[str, list[Entry]]:
-        """Return the next subjects that have a due event, with all their events, until a limit is reached."""
+    def batch(self, after: str, subjects: int, size: int) -> dict[str, list[str]]:
+        """Return the next subjects that have a due event, with all their event ids, until a limit is reached."""
         following = "SELECT DISTINCT subject FROM events WHERE subject > ? AND due ORDER BY subject LIMIT ?"
         batch = {}
         for (subject,) in self._db.execute(following, (after, subjects)).fetchall():
-            rows = self._db.execute("SELECT event_id, size FROM events WHERE subject = ?", (subject,))
-            batch[subject] = [Entry(*row) for row in rows]
-            size -= sum(entry.size for entry in batch[subject])
+            rows = self._db.execute("SELECT event_id, size FROM events WHERE subject = ?", (subject,)).fetchall()
+            batch[subject] = [event_id for event_id, _ in rows]
+            size -= sum(length for _, length in rows)
             if size <= 0:
                 break
         return batch

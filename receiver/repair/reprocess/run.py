@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -24,10 +24,10 @@ from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.calls import Calls
-from receiver.repair.reprocess.rules import Stored, to_call
+from receiver.repair import RepairRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
@@ -48,12 +48,17 @@ _LATE_COMMIT: Final = timedelta(minutes=10)
 """A row is visible at most so long after its `accepted_at`. A receiver gives a transaction 5 s."""
 
 
-class ReprocessRefused(Exception):
-    """The run cannot go on. The message says why."""
-
-
 class _Overtaken(Exception):
     """A receiver has stored another event of a subject. Raised in the transaction, so that the lane rolls it back."""
+
+
+class _Stored(NamedTuple):
+    """A row of the inbox."""
+
+    event: Event
+    applied: bool
+    pruned: bool
+    accepted_at: datetime
 
 
 class Position(msgspec.Struct):
@@ -75,7 +80,7 @@ class Position(msgspec.Struct):
 class Run:
     """Call `begin`, `read_inbox`, and then `step` until the position is finished.
 
-    They raise ReprocessRefused, HandlerFailed and DatabaseError, and are safe to cancel.
+    They raise RepairRefused, HandlerFailed and DatabaseError, and are safe to cancel.
     """
 
     def __init__(self, lane: Lane, index: Index, scope: dict[str, str], name: str, handler: OnResult) -> None:
@@ -120,21 +125,21 @@ class Run:
         if position.finished:
             return position
         batch = self._index.batch(position.after, self._subjects, _BATCH_SIZE)
-        rows = await self._read(tx, [entry.event_id for entries in batch.values() for entry in entries])
+        rows = await self._read(tx, [one for event_ids in batch.values() for one in event_ids])
         called: list[Event] = []
         taken = 0
-        for subject, entries in batch.items():
-            history = [rows[entry.event_id] for entry in entries if entry.event_id in rows]
+        for subject, event_ids in batch.items():
+            history = [rows[one] for one in event_ids if one in rows]
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
-            gone = len(entries) - len(history)
-            events = [] if gone else [one for one in to_call(history) if not self._index.continued_elsewhere(one)]
+            gone = len(event_ids) - len(history)
+            events = [] if gone else [one for one in _to_call(history) if not self._index.continued_elsewhere(one)]
             for event in events:
                 await calls.call(tx, event)
             called += events
             pruned = gone + sum(one.pruned for one in history)
             position.processed += len(events)
             position.pruned += pruned
-            position.stale += len(entries) - len(events) - pruned
+            position.stale += len(event_ids) - len(events) - pruned
             position.after = subject
             taken += 1
             if calls.took_s > _CALLS_S:
@@ -158,7 +163,7 @@ class Run:
                 self._index.add(one.event, due=False)
             raise _Overtaken
 
-    async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, Stored]:
+    async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _Stored]:
         rows = await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}) if event_ids else []
         return {row[0]: _stored(*row) for row in rows}
 
@@ -167,7 +172,7 @@ class Run:
         try:
             return msgspec.json.decode(text or "", type=Position)
         except msgspec.MsgspecError:
-            raise ReprocessRefused(f"the row {self._name} of receiver_state was removed or changed") from None
+            raise RepairRefused(f"the row {self._name} of receiver_state was removed or changed") from None
 
     async def _again(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat after a conflict or a short outage, with fewer subjects, which conflict less."""
@@ -185,12 +190,30 @@ class Run:
             self._subjects = max(self._subjects // 2, 1)
 
 
-def _stored(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> Stored:
+def _to_call(history: Iterable[_Stored]) -> list[Event]:
+    """Return the events, oldest first, that a live handler gets too.
+
+    A pruned result cannot be written again. So nothing before it is either, which would take its place.
+    """
+    # Within a task the version decides, even if Orbit's clock went back.
+    latest: dict[str, datetime] = {}
+    timed = []
+    for one in sorted((one for one in history if one.applied), key=lambda one: one.event.task_version):
+        event = one.event
+        latest[event.task_id] = max(event.occurred_at, latest.get(event.task_id, event.occurred_at))
+        timed.append((latest[event.task_id], one))
+    events: list[Event] = []
+    for _, one in sorted(timed, key=lambda pair: (pair[0], bool(pair[1].event.retry_of))):
+        events = [] if one.pruned else [*events, one.event]
+    return events
+
+
+def _stored(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _Stored:
     body = body_of(text, sha256)
     try:
         event = Event.parse(text.encode())
     except ValueError:
         event = None
     if body is Body.CHANGED or event is None or event.event_id != event_id:
-        raise ReprocessRefused(f"the stored event {event_id!r} was changed; run: receiver verify")
-    return Stored(event, bool(applied), body is Body.PRUNED, accepted_at)
+        raise RepairRefused(f"the stored event {event_id!r} was changed; run: receiver verify")
+    return _Stored(event, bool(applied), body is Body.PRUNED, accepted_at)

@@ -7,10 +7,11 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from orbit.sdk import DeliveryState, HTTPError
+from orbit.sdk import DeliveryState
 from receiver.observe.backlog import delivery_pages
 from receiver.repair.loss.frozen import frozen
 from receiver.repair.verify.rules import Fault, Problem
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -39,12 +40,8 @@ async def compare(
     Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
     an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.
     """
-    try:
-        kept = await client.list_replay(subscription_id)
-    except HTTPError as error:
-        if error.status not in {404, 405}:
-            raise
-        kept = None
+    kept = await unless_older(client.list_replay(subscription_id))
+    if kept is None:
         _log.warning("views not compared", reason="Orbit's node is too old")
     async for deliveries in delivery_pages(client, subscription_id):
         over = [one for one in deliveries if one.state in _DETAILS]

@@ -12,8 +12,8 @@ from orbit.mysql.lane import Lane
 from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
+from receiver.inbox.state import note_pruned
 from receiver.repair.loss.check import LossCheck
-from receiver.repair.prune.pruned import note_pruned
 from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.database.admin import named_rows as sql

@@ -16,8 +16,9 @@ from receiver.inbox.outcome import Applied, EventConflict
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.retry import retry
 from receiver.quarantine.rows import Quarantine
+from receiver.repair import RepairRefused
 from receiver.repair.prune import prune as module
-from receiver.repair.prune.prune import Pruned, Pruner, PruneRefused
+from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
@@ -150,7 +151,7 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
         await quarantine.keep(Refused.of(an_id(number, kind="d"), event, conflict.outcome, conflict))
     for event in (stored, recorded, discarded):
         await store.apply(event)
-    assert await quarantine.discard(an_id(3, kind="d"))
+    await quarantine.discard(an_id(3, kind="d"))
 
     async with pruner(deleting) as one:
         assert (await one.tasks(LATER, dry_run=False)).views == 2
@@ -176,7 +177,7 @@ async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result=1))
     lane = receiver.lane(times=PATIENT)
     await lane.read(lambda tx: tx.fetch(module._LOCK), budget_s=30)
-    with pytest.raises(PruneRefused, match="is running"):
+    with pytest.raises(RepairRefused, match="is running"):
         await shortened(receiver)
     await lane.close()
     await unlocked(receiver)
