@@ -63,7 +63,7 @@ class Monitor:
         database: Health,
         tally: Tally,
         draining: asyncio.Event,
-        loss: LossWatch | None = None,
+        loss: LossWatch,
     ) -> None:
         self.consumer = consumer
         self._store = store
@@ -72,9 +72,9 @@ class Monitor:
         self._lanes = lanes
         self.hosts = lanes.hosts
         """What the receiver's connections know about the database's primary."""
-        self._health = database
+        self.health = database
         self.tally = tally
-        self._loss = loss
+        self.loss = loss
         self._draining = draining
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
@@ -83,16 +83,6 @@ class Monitor:
     def pages(self) -> Pages:
         """The pages by path."""
         return {"/metrics": self.metrics, "/livez": alive, "/readyz": self.ready}
-
-    @property
-    def missing(self) -> int | None:
-        """At least so many acknowledged events are not stored. None if this is not known."""
-        return None if self._loss is None else self._loss.missing
-
-    @property
-    def oldest_doubt_s(self) -> float:
-        """For how many seconds it has been unknown whether an event is stored; 0 without any."""
-        return self._health.oldest_doubt_s
 
     async def close(self) -> None:
         """End a question to the database that is under way."""
@@ -103,7 +93,7 @@ class Monitor:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
         failure = self.tally.handler_failure
-        away = self._health.outage
+        away = self.health.outage
         return {
             "database": database,
             "orbit": None if self.consumer.connected else "not connected",
@@ -118,13 +108,13 @@ class Monitor:
 
     async def metrics(self) -> Page:
         """Answer with the current values."""
-        if self._health.in_doubt:
+        if self.health.in_doubt:
             await self._database.get()
         return metrics.page(self._collect(await self.quarantined()))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
-        return None if self._health.outage else await self._quarantined.get()
+        return None if self.health.outage else await self._quarantined.get()
 
     async def _ask(self) -> str | None:
         """Return why the database cannot be used, or None. Settle the events in doubt that it has.
@@ -132,8 +122,8 @@ class Monitor:
         A row that can be read is committed, so its event needs no further delivery to be sure of.
         """
         try:
-            asked = list(islice(self._health.in_doubt, LOOK_UP))
-            self._health.settled(await self._store.recorded(asked, budget_s=ANSWER_S))
+            asked = list(islice(self.health.in_doubt, LOOK_UP))
+            self.health.settled(await self._store.recorded(asked, budget_s=ANSWER_S))
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
                 return f"no answer within {ANSWER_S:.0f} s"
@@ -144,7 +134,7 @@ class Monitor:
     async def _count(self) -> int | None:
         """Count the refused events that wait for a person, or return None if the database does not tell."""
         try:
-            return await self._quarantine.count_open(budget_s=ANSWER_S)
+            return len(await self._quarantine.open_ids(budget_s=ANSWER_S))
         except DatabaseError:
             return None
 
@@ -183,9 +173,9 @@ class Monitor:
             "Attempts that were left when an event was not stored.",
             tally.attempts_left,
         )
-        if self.missing is not None:
+        if self.loss.missing is not None:
             yield metrics.gauge(
-                "receiver_missing_events", "At least so many acknowledged events are not stored.", self.missing
+                "receiver_missing_events", "At least so many acknowledged events are not stored.", self.loss.missing
             )
         if waiting is not None:
             yield metrics.gauge(
@@ -205,12 +195,12 @@ class Monitor:
         yield metrics.gauge(
             "receiver_unconfirmed_events",
             "Events of which it is unknown whether they are stored.",
-            len(self._health.in_doubt),
+            len(self.health.in_doubt),
         )
         yield metrics.gauge(
             "receiver_oldest_unconfirmed_seconds",
             "For how long the oldest of them has been in doubt; 0 without any.",
-            self.oldest_doubt_s,
+            self.health.oldest_doubt_s,
         )
         yield metrics.gauge(
             "receiver_inflight_events",
@@ -229,7 +219,7 @@ class Monitor:
         )
         yield metrics.gauge("receiver_connected", "1 while a session with Orbit is open.", self.consumer.connected)
         yield metrics.counter("receiver_reconnects_total", "Sessions after the first.", counts.reconnects)
-        stuck = self._health.outage or self.tally.handler_failure is not None
+        stuck = self.health.outage or self.tally.handler_failure is not None
         yield metrics.gauge("receiver_outage", "1 while events cannot be stored.", stuck)
         yield metrics.gauge(
             "receiver_db_pool_connections",

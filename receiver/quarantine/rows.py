@@ -143,7 +143,7 @@ class Quarantine:
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._fetch = Rows(lane, self._scope, CALL_S).fetch
 
-    async def keep(self, refused: Refused, *, even_if_full: bool = False, budget_s: float = CALL_S) -> None:
+    async def keep(self, refused: Refused, *, even_if_full: bool = False) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
@@ -170,7 +170,7 @@ class Quarantine:
             ids = {"event_id": refused.event_id, "task_id": refused.task_id}
             await tx.execute(_ADD, {**key, **said, **ids, "event": refused.text})
 
-        await self._lane.run(work, budget_s=budget_s)
+        await self._lane.run(work, budget_s=CALL_S)
 
     async def entries(self) -> list[Entry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
@@ -208,24 +208,20 @@ class Quarantine:
         """Return the deliveries whose events wait for a person."""
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(OPEN_IDS, self._scope), budget_s=budget_s)}
 
-    async def count_open(self, *, budget_s: float = CALL_S) -> int:
-        """Return how many events wait for a person."""
-        return len(await self.open_ids(budget_s=budget_s))
+    async def discard(self, *delivery_ids: str) -> None:
+        """Mark events as not needed."""
+        if delivery_ids:
+            await self._change(_DISCARD, ids=list(delivery_ids))
 
-    async def discard(self, *delivery_ids: str) -> bool:
-        """Mark events as not needed. Return whether there is one."""
-        return bool(delivery_ids) and await self._change(_DISCARD, ids=list(delivery_ids))
-
-    async def accept(self, delivery_id: str, sha256: str) -> bool:
-        """Record the digest with which the inbox has the event. Return whether there is an entry.
+    async def accept(self, delivery_id: str, sha256: str) -> None:
+        """Record the digest with which the inbox has the event.
 
         It only differs if the event was invalid when it arrived, and a newer receiver writes its text differently.
         """
-        return await self._change(_ACCEPTED, delivery_id=delivery_id, event_sha256=sha256)
+        await self._change(_ACCEPTED, delivery_id=delivery_id, event_sha256=sha256)
 
-    async def _change(self, statement: Statement, **given: str | list[str]) -> bool:
-        done = await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
-        return done.rowcount > 0
+    async def _change(self, statement: Statement, **given: str | list[str]) -> None:
+        await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **given}), budget_s=CALL_S)
 
 
 def _entry(row: tuple[Any, ...]) -> Entry:

@@ -93,8 +93,8 @@ class Pages:
             backlog,
             facts.settings.subscription_id,
             quarantined=len(refused) if len(refused) < REFUSED else await facts.monitor.quarantined() or REFUSED,
-            missing=facts.monitor.missing,
-            doubt_s=facts.monitor.oldest_doubt_s,
+            missing=facts.monitor.loss.missing,
+            doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
         )
         return self._content(

@@ -20,6 +20,8 @@ from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
+from receiver.repair.loss.check import LossCheck
+from receiver.repair.loss.watch import LossWatch
 from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented
@@ -121,6 +123,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             keeper=Keeper(quarantine),
             lanes=lanes,
             database=(health := Health()),
+            loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
             tally=tally,
             draining=asyncio.Event(),
         )

@@ -59,10 +59,10 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
 async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
-    assert await quarantine.discard(an_id(1, kind="d"))
-    assert not await quarantine.discard(an_id(2, kind="d"))
+    await quarantine.discard(an_id(1, kind="d"))
+    await quarantine.discard(an_id(2, kind="d"))
     await quarantine.keep(conflict(1))
-    assert (await states(quarantine), await quarantine.count_open()) == ({an_id(1, kind="d"): State.DISCARDED}, 0)
+    assert (await states(quarantine), await quarantine.open_ids()) == ({an_id(1, kind="d"): State.DISCARDED}, set())
     await quarantine.keep(conflict(1, an_event(1, version=2)))
     (entry,) = await quarantine.entries()
     assert (entry.state, entry.times_seen, entry.event_sha256) == (State.DISCARDED, 3, an_event(1, version=2).sha256)

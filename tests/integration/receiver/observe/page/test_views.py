@@ -37,6 +37,8 @@ from receiver.observe.tally import PERIOD_S, Tally
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
+from receiver.repair.loss.check import LossCheck
+from receiver.repair.loss.watch import LossWatch
 from receiver.settings import ConsumeSettings
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
@@ -99,6 +101,7 @@ class Scene:
                 keeper=Keeper(quarantine),
                 lanes=lanes,
                 database=self.health,
+                loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
                 tally=self.tally,
                 draining=asyncio.Event(),
             )
