@@ -8,7 +8,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit import tracing
-from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, NotCommitted
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
@@ -25,6 +25,7 @@ from receiver.inbox.outcome import (
 )
 from receiver.inbox.queue import Entry
 from receiver.inbox.schema import receiver_inbox
+from receiver.observe.backlog import DISCARDED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
     from receiver.inbox.queue import FinalDecision, InboxQueue
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import Keep
-
-DISCARDED: Final = "discarded"
-"""The cause of a delivery whose event was discarded in the quarantine alone."""
 
 _log: Final = get_logger(__name__)
 
@@ -53,7 +51,7 @@ class DeliveryHandler:
         self._keep = keep
         self._name = name
         self._subscription_id = subscription_id
-        self._outages = 0
+        self._logged_outage = 0
 
     async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
         """Store the events, and end each delivery as soon as its event is decided.
@@ -61,6 +59,7 @@ class DeliveryHandler:
         Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
         """
         begun, spans, ahead_s = time.monotonic(), self._spans(deliveries), lease_clock.from_monotonic(0.0)
+        applied = self._tally.last_applied
         undecided = {
             position: Entry(
                 event=one.event,
@@ -68,22 +67,28 @@ class DeliveryHandler:
                 deadline=one.deadline + ahead_s,
                 attempt=one.attempt,
                 epoch=one.epoch,
-                tried_before=one.epoch > 1,
+                low_priority=one.epoch > 1,
             )
             for position, one in enumerate(deliveries)
         }
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
-                    those = [deliveries[undecided.pop(one.position).position] for one in entries]
-                    for one in entries if spans else ():
-                        _end_spans(*spans[one.position], decision)
+                    those = [deliveries[one.position] for one in entries]
+                    for one in entries:
+                        del undecided[one.position]
+                        if spans:
+                            _end_spans(*spans[one.position], decision)
                     if isinstance(decision, Acknowledge):
                         report_stored(self._tally, decision, entries, begun)
                         end(those, None)
                         continue
                     for delivery, entry in zip(those, entries, strict=True):
                         self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
+                        if isinstance(decision.error, HandlerFailed):
+                            # Failing events run last, so they come in a row even if the others were stored.
+                            new = entry.epoch == 1 and self._tally.last_applied == applied
+                            self._tally.handler_failed(decision.error.cause, new=new)
                     end(those, _ending(decision))
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
@@ -114,8 +119,10 @@ class DeliveryHandler:
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
             return
         facts = _facts(error) | _about(entry)
-        if isinstance(decision, Release) and not decision.uses_attempt and not self._queue.health.outage:
-            # A delay means that somebody else has locked a row. Without one, the event only had no turn.
+        for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
+        if isinstance(decision, Release) and not decision.uses_attempt and not for_outage:
+            if decision.delay_s:  # without a delay, the event only had no turn
+                facts["reason"] = "another transaction seems to lock a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
             log_each(__name__, "warning" if decision.delay_s else "debug", "event postponed", [row])
             return
@@ -123,14 +130,16 @@ class DeliveryHandler:
             self._count_attempt(entry.attempt, budget)
         if isinstance(error, DatabaseError):
             facts["paused"] = paused
-        # The first event of an outage has a line. The others that were in hand add nothing to it.
-        health, quiet = self._queue.health, False
-        if health.outage and decision.outcome is Outcome.UNAVAILABLE:
-            quiet, self._outages = self._outages == health.outages and entry.attempt < budget, health.outages
+        quiet = self._adds_nothing(decision.outcome) and entry.attempt < budget
         _report(self._tally, decision.outcome, [entry], quiet=quiet, **facts)
         self._keep(delivery_id, entry.event, decision.outcome, error)
-        if isinstance(error, HandlerFailed):
-            self._tally.handler_failed(error.cause, new=entry.epoch == 1)
+
+    def _adds_nothing(self, outcome: Outcome) -> bool:
+        """Whether this is an outage in which the log already has a line for an event that was not stored."""
+        if outcome is not Outcome.UNAVAILABLE or not self._queue.health.outage:
+            return False
+        logged, self._logged_outage = self._logged_outage, self._queue.health.outages
+        return logged == self._logged_outage
 
     def _count_attempt(self, attempt: int, budget: int) -> None:
         """Count an event that was not stored by how often Orbit will deliver it again."""

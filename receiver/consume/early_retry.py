@@ -13,13 +13,15 @@ import time
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.errors import DatabaseError
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.consume.deliveries import DISCARDED, report_stored
+from receiver.consume.deliveries import report_stored
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
+from receiver.observe.backlog import DISCARDED, failures_of, follow_discards
 from receiver.repair.loss.frozen import frozen
 
 if TYPE_CHECKING:
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.inbox.queue import InboxQueue
     from receiver.observe.tally import Tally
+    from receiver.quarantine.rows import Quarantine
 
 EVERY_S: Final = 15.0
 CAUSES: Final = 16
@@ -39,7 +42,10 @@ _log: Final = get_logger(__name__)
 class EarlyRetry:
     """The early tries of one receiver. An older node refuses its requests; it does not delay deliveries either."""
 
-    def __init__(self, client: OrbitClient, subscription_id: str, queue: InboxQueue, tally: Tally) -> None:
+    def __init__(
+        self, client: OrbitClient, subscription_id: str, queue: InboxQueue, quarantine: Quarantine, tally: Tally
+    ) -> None:
+        self._quarantine = quarantine
         self._client = client
         self._subscription_id = subscription_id
         self._queue = queue
@@ -54,12 +60,17 @@ class EarlyRetry:
         """Try again and again. Safe to cancel."""
         while True:
             await asyncio.sleep(EVERY_S)
-            with suppress(OrbitError):  # the consumer reports when Orbit is away
+            try:
                 await self._round()
+                await follow_discards(self._client, self._subscription_id, self._quarantine)
+            except (OrbitError, DatabaseError) as error:
+                # Other lines report an outage of either, and a quarantine that is missing.
+                if isinstance(error, OrbitError) and not error.temporary:
+                    _log.warning("failed events not tried early", reason=str(error))
 
     async def _round(self) -> None:
-        failures = await self._client.list_failures(self._subscription_id)
-        groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED]
+        failures = await failures_of(self._client, self._subscription_id)
+        groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED] if failures else []
         if not groups or self._queue.health.outage:
             return
         if not (await self._client.get_subscription(self._subscription_id)).enabled:
@@ -67,7 +78,7 @@ class EarlyRetry:
         causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
         begun, deadline = time.monotonic(), lease_clock.now() + EVERY_S
         entries = [
-            Entry(event=event, deadline=deadline, tried_before=True, largest_group=1)
+            Entry(event=event, deadline=deadline, low_priority=True, largest_group=1)
             async for event in frozen(self._client, self._subscription_id, list(causes))
         ]
         repaired = []

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
+    from receiver.inbox.health import Health
     from receiver.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
@@ -114,7 +115,7 @@ async def consume(
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
         )
-        early = EarlyRetry(client, settings.subscription_id, queue, tally)
+        early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         loss = LossWatch(
             LossCheck(client, lanes, settings.scope, settings.subscription_id),
             lanes,
@@ -151,7 +152,7 @@ async def consume(
         )
         try:
             async with while_ready(monitor):
-                await _run(consumer, [queue.health.watch(probe, consumer), early.run()], shutdown)
+                await _run(consumer, [_pause_in_outages(queue.health, consumer, store, probe), early.run()], shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
 
@@ -215,6 +216,14 @@ async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSetting
     # The subscription may have been bound to another receiver since the start.
     await check_binding(client, lanes, settings)
     await replay_missing(client, settings)
+
+
+async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:
+    while True:
+        await health.until_outage(partial(store.recorded, ()))
+        consumer.pause()
+        await health.until_available(probe.passes)
+        consumer.resume()
 
 
 async def _run(consumer: EventConsumer, watches: list[Coroutine[Any, Any, Never]], shutdown: Shutdown) -> None:

@@ -43,7 +43,7 @@ class QueueTimeout(NotCommitted):
     """The event could not wait any longer in the queue."""
 
 
-class Result(NamedTuple):
+class TryResult(NamedTuple):
     """How a try has ended for one event.
 
     If a whole transaction has failed, `group` is the number of its events. `suspect` tells whether the handler was
@@ -76,8 +76,6 @@ class RetryState:
     epoch: int = 0
     """Those of its delivery. They are 0 for an event that has no lease, and so cannot wait in Orbit."""
     tries: int = 0
-    failure: CommitUnconfirmed | NotCommitted | None = None
-    """Why the last try has failed."""
     started: bool = False
     """Whether any try has reached the database."""
     in_doubt: bool = False
@@ -86,7 +84,7 @@ class RetryState:
     short_try: bool = False
     """Whether its call of the handler is interrupted as soon as it takes unusually long."""
 
-    def note(self, result: Result) -> CommitUnconfirmed | NotCommitted | None:
+    def note(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try, if the database has failed for this very event. Return that failure."""
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
@@ -94,7 +92,6 @@ class RetryState:
         if result.shared or isinstance(failure, QueueTimeout):
             return None
         self.tries += 1
-        self.failure = failure
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
         self.started |= isinstance(failure, CommitUnconfirmed) or failure.stage is not Stage.OPENING
         return failure
@@ -146,7 +143,7 @@ class Pause(NamedTuple):
 Decision = Acknowledge | TryAgain | Release | Pause
 
 
-def decide(state: RetryState, result: Result, conditions: Conditions) -> Decision:
+def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Decision:
     """Decide about an event. `state` has already noted the result."""
     verdict = result.verdict
     if isinstance(verdict, Applied):
@@ -156,7 +153,7 @@ def decide(state: RetryState, result: Result, conditions: Conditions) -> Decisio
     if result.shared:
         return TryAgain(0, _smaller_group(state, result))
     if isinstance(verdict, QueueTimeout):
-        return _give_up(state, state.failure or verdict)
+        return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
         return _after_database_failure(state, verdict, conditions)
     outcome = verdict.outcome if isinstance(verdict, EventRefused) else Outcome.UNAVAILABLE
@@ -168,7 +165,7 @@ def retry_delay(attempt: int) -> float:
     return min(LONGEST_DELAY_S, 4.0 ** min(max(attempt - 1, 0), 8))
 
 
-def _is_blocked(state: RetryState, result: Result) -> bool:
+def _is_blocked(state: RetryState, result: TryResult) -> bool:
     """Whether the event waits for a row that somebody else has locked, and should do so in Orbit."""
     failure = result.verdict
     if not isinstance(failure, NotCommitted) or not (result.suspect or result.group == 1):
@@ -179,7 +176,7 @@ def _is_blocked(state: RetryState, result: Result) -> bool:
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or (state.short_try and failure.reason == BUDGET_SPENT)
 
 
-def _smaller_group(state: RetryState, result: Result) -> int:
+def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
     if result.suspect is not None:
         return 1 if result.suspect else state.largest_group

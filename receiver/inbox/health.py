@@ -12,16 +12,16 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+from contextlib import suppress
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Never
+    from collections.abc import Awaitable, Callable, Iterable
 
     from orbit.protocol.events.event import Event
 
@@ -43,28 +43,8 @@ class DatabaseState(Enum):
     OUTAGE = auto()
 
 
-class Probing(Protocol):
-    """Tests the database on a connection of its own."""
-
-    async def ping(self) -> None:
-        """Raise NotCommitted if the inbox cannot be read."""
-
-    async def passes(self, in_doubt: Event | None, probes: int) -> bool:
-        """Return whether events can be stored and committed, and log why not."""
-
-
-class Pausable(Protocol):
-    """Takes deliveries."""
-
-    def pause(self) -> None:
-        """Take no more."""
-
-    def resume(self) -> None:
-        """Take them again."""
-
-
 class Health:
-    """Knows the database's state, and the events whose COMMIT got no answer. Use it in one event loop."""
+    """Knows the database's state, and the events whose COMMIT got no answer. Its waits are safe to cancel."""
 
     def __init__(self) -> None:
         self.in_doubt: dict[str, float] = {}
@@ -125,38 +105,33 @@ class Health:
         for event_id in event_ids if self.in_doubt else ():
             self.in_doubt.pop(event_id, None)
 
-    async def watch(self, probe: Probing, consumer: Pausable) -> Never:
-        """Pause the consumer in each outage, until the probe passes. Runs for ever. Safe to cancel."""
+    async def until_outage(self, ping: Callable[[], Awaitable[object]]) -> None:
+        """Wait for an outage. Without events, only a `ping` can notice it before the next one loses an attempt."""
+        while not self.outage:
+            self._idle = True
+            with suppress(TimeoutError):
+                async with asyncio.timeout(IDLE_S):
+                    await self._outage.wait()
+            try:
+                if self._idle and not self.outage:
+                    await ping()
+            except NotCommitted as error:
+                self.failed(error)
+
+    async def until_available(self, probe: Callable[[Event | None, int], Awaitable[bool]]) -> None:
+        """End the outage when `probe` passes. It gets the last event in doubt, and the number of this probe."""
         while True:
-            await self._until_outage(probe)
-            consumer.pause()
-            while True:
-                await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
-                self._probes += 1
-                if await probe.passes(None if self._last_doubt is None else self._last_doubt[0], self._probes):
-                    break
-            self._doubts = 0
-            self._outage.clear()
-            consumer.resume()
-            _log.info("database available again", probes=self._probes)
+            await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
+            self._probes += 1
+            if await probe(None if self._last_doubt is None else self._last_doubt[0], self._probes):
+                break
+        self._doubts = 0
+        self._outage.clear()
+        _log.info("database available again", probes=self._probes)
 
     def _begin_outage(self) -> None:
         self.outages += 1
         self._outage.set()
-
-    async def _until_outage(self, probe: Probing) -> None:
-        """Without events, nothing but a ping would notice an outage before the next event loses an attempt."""
-        while not self.outage:
-            self._idle = True
-            try:
-                async with asyncio.timeout(IDLE_S):
-                    await self._outage.wait()
-            except TimeoutError:
-                try:
-                    if self._idle:
-                        await probe.ping()
-                except NotCommitted as error:
-                    self.failed(error)
 
 
 def probe_delay(probes: int, *, jitter: float) -> float:

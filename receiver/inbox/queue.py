@@ -2,8 +2,8 @@
 
 1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
-3. Events that were tried before use at most half of the transactions, so that new ones never wait for them.
-4. When a call of the handler is stuck, the events behind it may be stuck on the same lock. So each gets a short try.
+3. Events that were delivered before, or must run alone, have a low priority: they get at most half of the transactions.
+4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try.
 5. After a deadlock, there is one transaction at a time for a while.
 
 `decision.py` says what follows each try.
@@ -33,9 +33,9 @@ from receiver.inbox.decision import (
     Pause,
     QueueTimeout,
     Release,
-    Result,
     RetryState,
     TryAgain,
+    TryResult,
     decide,
 )
 from receiver.inbox.health import Health
@@ -68,19 +68,20 @@ class Entry(RetryState):
 
     event: Event
     position: int = 0
-    tried_before: bool = False
-    running: bool = False
+    low_priority: bool = False
+    sent: bool = False
+    """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
     start_by: float = 0.0
     caller: _Caller = field(init=False)
 
     @property
     def unconfirmed(self) -> bool:
-        """Whether it may be committed although there is no decision yet."""
-        return self.running or self.in_doubt
+        """Whether it may be committed, for a caller that has not got its decision."""
+        return self.sent or self.in_doubt
 
-    def wait(self, now: float, delay_s: float = 0.0) -> None:
-        """Begin to wait, but only for so long that a whole transaction still fits into the lease."""
+    def schedule(self, now: float, delay_s: float = 0.0) -> None:
+        """Let it wait, but only for so long that a whole transaction still fits into the lease."""
         left_s = self.deadline - now - delay_s
         self.not_before = now + delay_s
         self.start_by = self.not_before + max(left_s - CALL_S - 1, left_s / 10)
@@ -89,8 +90,8 @@ class Entry(RetryState):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
-    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` is asked
-    for events that were tried before, because only those can have been discarded by a person.
+    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` names
+    events that a person has discarded. Only events with a lease affect `health`, because a pause saves their attempts.
     """
 
     def __init__(
@@ -109,7 +110,7 @@ class InboxQueue:
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
-        # By `tried_before`, so that failing events do not shrink the groups of new ones.
+        # By `low_priority`, so that failing events do not shrink the groups of new ones.
         self._pace = {False: Pace(), True: Pace()}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
@@ -138,7 +139,7 @@ class InboxQueue:
         caller, left, now = _Caller(), len(entries), lease_clock.now()
         for entry in entries:
             entry.caller = caller
-            entry.wait(now)
+            entry.schedule(now)
         self._waiting.extend(entries)
         asyncio.get_running_loop().call_soon(self._start)
         try:
@@ -195,13 +196,13 @@ class InboxQueue:
     def _largest_group(self, entry: Entry) -> int:
         if self._store.on_result is None:
             return entry.largest_group
-        return min(entry.largest_group, self._pace[entry.tried_before].group_size)
+        return min(entry.largest_group, self._pace[entry.low_priority].group_size)
 
     def _next_group(self, now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
         running = self._running.values()
         taken = {name for group in running for one in group for name in (one.event.task_id, one.event.event_id)}
-        retries_full = sum(group[0].tried_before for group in running) >= max(1, self._transactions // 2)
+        retries_full = sum(group[0].low_priority for group in running) >= max(1, self._transactions // 2)
         group: list[Entry] = []
         passed: list[Entry] = []
         most, size = LARGEST_GROUP, 0
@@ -210,14 +211,14 @@ class InboxQueue:
             if one.caller.gone:
                 continue
             names = one.event.task_id, one.event.event_id
-            belongs = one.tried_before == group[0].tried_before if group else not (one.tried_before and retries_full)
+            belongs = one.low_priority == group[0].low_priority if group else not (one.low_priority and retries_full)
             if belongs and one.not_before <= now and taken.isdisjoint(names):
                 size += 2 * len(one.event.text.encode())  # the view has the result again
                 if group and (size > LIMITS.size_bytes or len(group) >= one.largest_group):
                     passed.append(one)
                     break
                 most = min(most, one.largest_group if group else self._largest_group(one))
-                one.running = True
+                one.sent = True
                 group.append(one)
             else:
                 passed.append(one)
@@ -234,7 +235,8 @@ class InboxQueue:
     async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:
         events = [one.event for one in group]
         discarded: set[str] = set()
-        if group[0].tried_before and self._find_discarded is not None:
+        # Without a handler, a first lease is spared this query. Such an event changes none of the user's rows.
+        if self._find_discarded is not None and (calls is not None or group[0].low_priority):
             discarded = await self._find_discarded([one.event_id for one in events])
         wanted = [one for one in events if one.event_id not in discarded]
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
@@ -243,16 +245,14 @@ class InboxQueue:
     def _ended(self, calls: Calls | None, task: asyncio.Task[list[Verdict]]) -> None:
         group = self._running.pop(task)
         error: Exception | None = None
-        for one in group:
-            one.running = False
         try:
-            results = [Result(verdict) for verdict in task.result()]
+            results = [TryResult(verdict) for verdict in task.result()]
         except asyncio.CancelledError as cancelled:
             error = unconfirmed_behind(cancelled) or NotCommitted(None, Kind.RETRY, Stage.OPENING, "it was cancelled")
         except Exception as failure:  # noqa: BLE001 - it belongs to the callers
             error = failure
         if calls is not None:
-            self._pace[group[0].tried_before].learn(calls, error)
+            self._pace[group[0].low_priority].learn(calls, error)
         if error is None:
             self._decide(group, results)
         else:
@@ -270,9 +270,11 @@ class InboxQueue:
         current, followed = None if calls is None else calls.current, {one.event.task_id for one in self._waiting}
         if calls is not None and calls.stuck(error):
             for one in self._waiting:
-                one.short_try = True
+                one.short_try = not one.low_priority
         results = [
-            Result(error, len(group), None if current is None else one.event is current, one.event.task_id in followed)
+            TryResult(
+                error, len(group), None if current is None else one.event is current, one.event.task_id in followed
+            )
             for one in group
         ]
         self._decide(group, results)
@@ -286,13 +288,13 @@ class InboxQueue:
             ended = [one for one in self._waiting if one in late]
             self._waiting = deque(one for one in self._waiting if one not in late)
             timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
-            self._decide(ended, [Result(timeout)] * len(ended))
+            self._decide(ended, [TryResult(timeout)] * len(ended))
 
     def _conditions(self) -> Conditions:
         jitter = random.random()  # noqa: S311 - spreads retries, guards nothing
         return Conditions(lease_clock.now(), self._closed or self._draining.is_set(), self.health.outage, jitter)
 
-    def _decide(self, entries: list[Entry], results: list[Result]) -> None:
+    def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
         """Decide about each entry. Put it back to the front of the queue, or hand the decision to its caller."""
         conditions = self._conditions()
         again: list[Entry] = []
@@ -300,31 +302,32 @@ class InboxQueue:
         for entry, result in zip(entries, results, strict=True):
             failure = None if isinstance(result.verdict, Applied) else self._note(entry, result)
             decision = decide(entry, result, conditions)
+            entry.sent = isinstance(decision, Acknowledge)
             if not isinstance(decision, TryAgain):
                 final.setdefault((entry.caller, decision), []).append(entry)
                 continue
             entry.largest_group = decision.largest_group
-            if result.suspect:
-                entry.tried_before, entry.short_try = True, False
+            if decision.largest_group == 1:
+                entry.low_priority, entry.short_try = True, False
             if failure is None:
                 self.tally.alone_after_group += decision.largest_group == 1
             else:
-                entry.wait(conditions.now, decision.delay_s)
+                entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
             again.append(entry)
         # They are of different tasks, so their order is free. Those that run alone would split the others.
         self._waiting.extendleft(sorted(again, key=lambda one: one.largest_group)[::-1])
         for (caller, decision), decided in final.items():
-            if isinstance(decision, Pause):
+            if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.failed(decision.error)
             elif isinstance(decision, Acknowledge):
                 self.health.stored(one.event.event_id for one in decided)
             caller.decided.put_nowait((decision, decided))
 
-    def _note(self, entry: Entry, result: Result) -> CommitUnconfirmed | NotCommitted | None:
+    def _note(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
         failure = entry.note(result)
-        if failure is not None and entry.in_doubt:
+        if failure is not None and entry.in_doubt and entry.epoch:
             self.health.unconfirmed(entry.event, failure)
         elif isinstance(result.verdict, EventRefused) and not result.shared:
             self.health.settled([entry.event.event_id])

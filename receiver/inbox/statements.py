@@ -85,11 +85,6 @@ _EVENTS: Final = and_(
 MARK_STALE: Final = compile_statement(update(receiver_inbox).where(_EVENTS).values(applied=literal_column("0")))
 """Record that these events did not update their views."""
 
-SELECT_RECORDED: Final = compile_statement(
-    select(receiver_inbox.c.event_sha256, receiver_inbox.c.applied).where(same(receiver_inbox, *_INBOX_KEY))
-)
-"""Read the digest and `applied` of a recorded event."""
-
 SELECT_ANY_RECORDED: Final = compile_statement(
     select(receiver_inbox.c.event_id)
     .where(same(receiver_inbox, "consumer_name", "queue_id"))

@@ -57,10 +57,6 @@ class Probe:
             "COMMIT": self.prove_commit,
         }
 
-    async def ping(self) -> None:
-        """Raise NotCommitted if the inbox cannot be read. Safe to cancel."""
-        await self._store.recorded(())
-
     async def passes(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log why not. Safe to cancel."""
         self.lane.admit_again()  # another database's dump may have been loaded meanwhile

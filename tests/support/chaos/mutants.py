@@ -24,7 +24,7 @@ from receiver.consume import run as consume
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.inbox.outcome import Applied
 from receiver.inbox.record import Record, record_of
-from receiver.inbox.statements import INSERT_INBOX, SELECT_RECORDED
+from receiver.inbox.statements import INSERT_INBOX, SELECT_MANY
 from receiver.inbox.store import Store
 from receiver.settings import load_consume, load_dsn
 from receiver.setup import probe
@@ -160,7 +160,7 @@ class LooksAfterCommit(HandWritten):
     def found(self, record: Record) -> bool:
         connection = self.connect()
         with connection, connection.cursor() as cursor:
-            return bool(cursor.execute(SELECT_RECORDED.sql(record.identity).decode()))
+            return bool(cursor.execute(SELECT_MANY.sql({**self.scope, "event_ids": [record.event_id]}).decode()))
 
     def claim(self, cursor: pymysql.cursors.Cursor, record: Record) -> bool:
         return super().claim(cursor, record) or self._new

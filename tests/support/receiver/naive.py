@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.inbox.outcome import Applied
-from receiver.inbox.record import record_of
-from receiver.inbox.statements import SELECT_RECORDED
 from receiver.inbox.store import Store
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
-    from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
 
 
@@ -21,18 +18,11 @@ class LookingStore(Store):
 
     def __init__(self, lane: Lane, *, consumer_name: str, queue_id: str, looking: Lane) -> None:
         super().__init__(lane, consumer_name=consumer_name, queue_id=queue_id)
-        self._looking = looking
-        self._identity = (consumer_name, queue_id)
+        self._looking = Store(looking, **self.scope)
 
     async def was_committed(self, event: Event) -> bool:
         """Return the wrong answer: what a SELECT finds now."""
-        consumer_name, queue_id = self._identity
-        record = record_of(event, consumer_name=consumer_name, queue_id=queue_id)
-
-        async def look(transaction: Transaction) -> tuple[Any, ...] | None:
-            return await transaction.fetch_one(SELECT_RECORDED, record.identity)
-
-        return await self._looking.read(look, budget_s=5) is not None
+        return bool(await self._looking.recorded([event.event_id]))
 
     async def apply_and_look(self, event: Event) -> Applied | None:
         """Apply the event. None means that this store assumes a rollback."""

@@ -57,7 +57,7 @@ async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench) -
     record = record_of(an_event(1, task_id=an_id(1, kind="c")), consumer_name=NAME, queue_id=QUEUE)
     given: dict[str, str | int | None] = {**record.identity, **record.view}
     given |= {"event_ids": [record.event_id], "task_ids": [record.task_id]}
-    for name in ("MARK_STALE", "SELECT_RECORDED", "SELECT_VERSIONS", "SELECT_VIEW"):
+    for name in ("MARK_STALE", "SELECT_VERSIONS", "SELECT_VIEW"):
         statement = getattr(statements, name)
         sql = statement.sql({one: given[one] for one in statement.names}).decode()
         (plan,) = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql}")

@@ -89,6 +89,20 @@ async def test_a_failure_of_the_handler_names_key_and_type_and_tells_orbit_only_
     assert ending.cause == "handler_failed: KeyError at shop.py:7"
 
 
+@pytest.mark.parametrize("good", [0, 1])
+async def test_the_handler_only_fails_for_every_event_if_none_that_came_with_them_was_stored(good):
+    failure = HandlerFailed(an_id(1), "KeyError", "shop.py:7", None, "it has raised")
+    rig = Rig(failure, *[FIRST] * good, *[failure] * 3)
+    events = [an_event(n, task_id=an_id(n, kind="a")) for n in range(1, 4 + good)]
+    deadline = time.monotonic() + 30
+    given = [
+        Delivery(delivery_id=one.event_id, event=one, attempt=1, attempt_budget=10, deadline=deadline) for one in events
+    ]
+    await rig.handler(given, lambda *_: None)
+    assert rig.tally.outcomes[Outcome.HANDLER_FAILED] == 3
+    assert (rig.tally.handler_failure is None) == bool(good)
+
+
 async def test_a_locked_row_is_no_failure():
     rig = Rig(LOCKED)
     ending, (line,) = await rig.handle()

@@ -9,9 +9,9 @@ from receiver.inbox.decision import (
     Pause,
     QueueTimeout,
     Release,
-    Result,
     RetryState,
     TryAgain,
+    TryResult,
     decide,
     retry_delay,
 )
@@ -37,7 +37,7 @@ def after(*results, conditions=USUAL, **given):
     """The decision after these results of one event, which by default has a lease in its third attempt."""
     state = RetryState(**{"deadline": 30, "attempt": 3, "epoch": 3} | given)
     for one in results:
-        result = one if isinstance(one, Result) else Result(one)
+        result = one if isinstance(one, TryResult) else TryResult(one)
         state.note(result)
     return decide(state, result, conditions)
 
@@ -69,9 +69,8 @@ def after(*results, conditions=USUAL, **given):
         ([DISK_FULL], Pause(UNAVAILABLE, DISK_FULL, True)),
         ([NO_TABLE], Pause(UNAVAILABLE, NO_TABLE, True)),
         ([TIMEOUT], Release(UNAVAILABLE, TIMEOUT, False, 0)),
-        ([DEADLOCK, TIMEOUT], Release(UNAVAILABLE, DEADLOCK, False, 0)),
-        ([LOST, TIMEOUT], Release(UNAVAILABLE, LOST, True, None)),
-        ([DOUBT, TIMEOUT], Release(UNCONFIRMED, DOUBT, True, None)),
+        ([LOST, TIMEOUT], Release(UNAVAILABLE, TIMEOUT, False, 0)),
+        ([DOUBT, TIMEOUT], Release(UNCONFIRMED, TIMEOUT, True, None)),
     ],
 )
 def test_an_event_alone(results, decision):
@@ -81,17 +80,17 @@ def test_an_event_alone(results, decision):
 @pytest.mark.parametrize(
     ("result", "decision"),
     [
-        (Result(FAILED, 8, suspect=True), TryAgain(0, 1)),
-        (Result(FAILED, 8, suspect=False), TryAgain(0, ANY)),
-        (Result(LOCKED, 8, suspect=True), Release(UNAVAILABLE, LOCKED, False, 16)),
-        (Result(LOCKED, 8, suspect=False), TryAgain(0, ANY)),
-        (Result(LOCKED, 8), TryAgain(0, 1)),
-        (Result(TOO_LONG, 8), TryAgain(0, 4)),
-        (Result(SIGNALLED, 8), TryAgain(0, 4)),
-        (Result(DEADLOCK, 8), TryAgain(0, 4)),
-        (Result(DOUBT, 8), TryAgain(0.05, ANY)),
-        (Result(LOST, 8, suspect=True), TryAgain(0.05, ANY)),
-        (Result(DISK_FULL, 8), Pause(UNAVAILABLE, DISK_FULL, True)),
+        (TryResult(FAILED, 8, suspect=True), TryAgain(0, 1)),
+        (TryResult(FAILED, 8, suspect=False), TryAgain(0, ANY)),
+        (TryResult(LOCKED, 8, suspect=True), Release(UNAVAILABLE, LOCKED, False, 16)),
+        (TryResult(LOCKED, 8, suspect=False), TryAgain(0, ANY)),
+        (TryResult(LOCKED, 8), TryAgain(0, 1)),
+        (TryResult(TOO_LONG, 8), TryAgain(0, 4)),
+        (TryResult(SIGNALLED, 8), TryAgain(0, 4)),
+        (TryResult(DEADLOCK, 8), TryAgain(0, 4)),
+        (TryResult(DOUBT, 8), TryAgain(0.05, ANY)),
+        (TryResult(LOST, 8, suspect=True), TryAgain(0.05, ANY)),
+        (TryResult(DISK_FULL, 8), Pause(UNAVAILABLE, DISK_FULL, True)),
     ],
 )
 def test_only_the_failure_of_the_database_counts_for_a_whole_group(result, decision):
@@ -103,7 +102,7 @@ def test_a_short_try_that_is_interrupted_counts_as_a_lock():
 
 
 def test_a_locked_event_stays_if_it_has_no_lease_or_would_be_overtaken():
-    assert after(LOCKED, epoch=0) == after(Result(LOCKED, followed=True)) == TryAgain(0.025, 1)
+    assert after(LOCKED, epoch=0) == after(TryResult(LOCKED, followed=True)) == TryAgain(0.025, 1)
 
 
 @pytest.mark.parametrize("failure", [DEADLOCK, DOUBT, REFUSED, DENIED, TOO_LONG])

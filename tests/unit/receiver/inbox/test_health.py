@@ -31,11 +31,12 @@ class Rig:
         self.failing_probes -= 1
         return self.failing_probes < 0
 
-    def pause(self):
-        self.calls.append("pause")
-
-    def resume(self):
-        self.calls.append("resume")
+    async def watch(self):
+        while True:
+            await self.health.until_outage(self.ping)
+            self.calls.append("pause")
+            await self.health.until_available(self.passes)
+            self.calls.append("resume")
 
     async def outage(self):
         self.health.failed(REFUSED)
@@ -47,7 +48,7 @@ async def watched(monkeypatch):
     rig = Rig()
     monkeypatch.setattr("receiver.inbox.health.lease_clock.sleep", rig.sleep)
     monkeypatch.setattr("receiver.inbox.health.random.random", lambda: 1.0)
-    task = asyncio.create_task(rig.health.watch(rig, rig))
+    task = asyncio.create_task(rig.watch())
     yield rig
     task.cancel()
     await asyncio.wait({task})

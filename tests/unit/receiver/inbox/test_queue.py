@@ -100,14 +100,14 @@ async def test_a_later_event_of_a_task_waits_while_an_earlier_one_is_tried_again
     assert script.groups == [[an_id(1)]] * 3 + [[an_id(2)]]
 
 
-async def test_events_that_were_tried_before_leave_half_of_the_transactions_to_new_ones():
+async def test_events_that_were_low_priority_leave_half_of_the_transactions_to_new_ones():
     class Stuck(Scripted):
         async def apply_group(self, events, *rest):
             return [FIRST] if events[0].event_id == an_id(99) else await super().apply_group(events, *rest)
 
     script = Stuck()
     async with InboxQueue(script, 4) as queue:
-        old = [entry(number, tried_before=True, largest_group=1) for number in range(1, 9)]
+        old = [entry(number, low_priority=True, largest_group=1) for number in range(1, 9)]
         waiting = asyncio.create_task(decisions(queue, *old))
         await until(lambda: script.groups)
         assert await decisions(queue, entry(99)) == [Acknowledge(FIRST)]
@@ -128,11 +128,31 @@ async def test_an_event_without_a_turn_within_its_lease_is_released_without_usin
     assert (type(decision.error), decision.uses_attempt, decision.delay_s) == (QueueTimeout, False, 0)
 
 
-async def test_a_discarded_event_never_reaches_the_store():
+@pytest.mark.parametrize("handler", [False, True], ids=["delivered before", "with a handler"])
+async def test_a_discarded_event_never_reaches_the_store(handler):
     async def discarded(event_ids):
         return {an_id(1)} & {*event_ids}
 
     script = Scripted(FIRST)
+    script.on_result = print if handler else None
     async with InboxQueue(script, find_discarded=discarded) as queue:
-        first, second = await decisions(queue, entry(1, tried_before=True), entry(2, tried_before=True))
+        first, second = await decisions(queue, *(entry(number, low_priority=not handler) for number in (1, 2)))
     assert (type(first.error), second, script.groups) == (Discarded, Acknowledge(FIRST), [[an_id(2)]])
+
+
+async def test_a_group_that_has_waited_for_a_lock_leaves_half_of_the_transactions_to_others():
+    script = Scripted(LOCKED)
+    async with InboxQueue(script, 4) as queue:
+        waiting = asyncio.create_task(decisions(queue, *(entry(number, epoch=1) for number in range(1, 9))))
+        await until(lambda: len(script.groups) == 3)
+        later = asyncio.create_task(decisions(queue, entry(99, epoch=1)))
+        await until(lambda: len(script.groups) == 4)
+        waiting.cancel()
+        later.cancel()
+    assert script.groups[1:] == [[an_id(1)], [an_id(2)], [an_id(99)]]
+
+
+async def test_events_without_a_lease_begin_no_outage_because_nothing_would_end_it():
+    async with InboxQueue(Scripted(DOUBT, DOUBT, DOUBT, DENIED)) as queue:
+        await decisions(queue, entry(1))
+    assert not queue.health.outage
