@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from bench.benchmarks.memory import resident_mib
-from bench.harness.rounds import Run, Sample, Side, limits
 from bench.harness.peer import wait_until
+from bench.harness.rounds import Run, Sample, Side, limits
 from bench.orbit import running_orbit
 from bench.receiver import running_receiver
 from orbit.protocol.json.values import new_id

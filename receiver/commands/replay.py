@@ -19,8 +19,7 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.commands.progress import progress
-from receiver.commands.run import FAILURE, fail, log_level_option, read_settings, run, say
+from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.repair.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure

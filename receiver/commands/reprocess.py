@@ -18,8 +18,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
-from receiver.commands.progress import progress
-from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
+from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
 from receiver.handler.call import VARIABLE, OnResult, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed

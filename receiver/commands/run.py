@@ -1,8 +1,10 @@
-"""What all commands of the receiver do: read the settings, run, print, and report errors."""
+"""What all commands of the receiver do: read the settings, run, print, show progress, and report errors."""
 
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import contextmanager
 from functools import wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
@@ -16,7 +18,7 @@ from receiver.commands.errors import EXPECTED, sentence
 from receiver.settings import DSN_VARIABLE, WRONG
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
     from typing import Any
 
 FAILURE: Final = 1
@@ -84,3 +86,22 @@ def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
     say(f"error: {message}")
     raise SystemExit(code)
+
+
+@contextmanager
+def progress(label: str, length: int) -> Iterator[Callable[[int], None]]:
+    """Show a bar until the context ends. Call the yielded function with the number of new steps.
+
+    `length` may be an estimate: without an exception, the bar is complete at the end.
+    """
+    shown = sys.stderr is not None and sys.stderr.isatty()
+    with click.progressbar(length=max(length, 1), label=label, file=sys.stderr, hidden=not shown) as bar:
+        yield bar.update
+        bar.finish()
+        bar.render_progress()
+
+
+def clear_line() -> None:
+    """Remove the bar from its line before other output. The next step shows it again."""
+    if sys.stderr is not None and sys.stderr.isatty():
+        click.echo("\r\033[K", nl=False, err=True)

@@ -14,8 +14,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, word
 from orbit.terminal.printer import json_option
 from receiver.commands.looking import discards_of_orbit
-from receiver.commands.progress import clear_line, progress
-from receiver.commands.run import FAILURE, log_level_option, read_settings, run, say
+from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.verify.examine import examine

@@ -21,8 +21,9 @@ from receiver.consume.deliveries import report_stored
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
-from receiver.observe.backlog import DISCARDED, failures_of, follow_discards
+from receiver.observe.backlog import DISCARDED, follow_discards
 from receiver.repair.loss.frozen import frozen
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from typing import Never
@@ -69,7 +70,7 @@ class EarlyRetry:
                     _log.warning("failed events not tried early", reason=str(error))
 
     async def _round(self) -> None:
-        failures = await failures_of(self._client, self._subscription_id)
+        failures = await unless_older(self._client.list_failures(self._subscription_id))
         groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED] if failures else []
         if not groups or self._queue.health.outage:
             return

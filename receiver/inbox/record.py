@@ -2,30 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from receiver.inbox.outcome import InvalidEvent
 
 
-@dataclass(slots=True, kw_only=True)
-class Record:
-    """One event and its rows. `identity` is the key in the inbox. The others are parameters of the two statements."""
+class Record(NamedTuple):
+    """One event and its rows: the parameters of the two statements."""
 
     event: Event
-    identity: dict[str, str]
+    event_id: str
+    task_id: str
     inbox: dict[str, str]
     view: dict[str, str | int | None]
-
-    @property
-    def event_id(self) -> str:
-        """The event's id."""
-        return self.event.event_id
-
-    @property
-    def task_id(self) -> str:
-        """The id of the event's task."""
-        return self.event.task_id
 
     def __repr__(self) -> str:
         return f"Record({self.event_id!r})"
@@ -42,11 +32,11 @@ def record_of(event: Event, *, consumer_name: str, queue_id: str) -> Record:
     if event.event_type not in RESULT_EVENT_TYPES:
         raise InvalidEvent("is not a result event")
     scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-    identity = {**scope, "event_id": event.event_id}
     return Record(
         event=event,
-        identity=identity,
-        inbox={**identity, "event": event.text, "event_sha256": event.sha256},
+        event_id=event.event_id,
+        task_id=event.task_id,
+        inbox={**scope, "event_id": event.event_id, "event": event.text, "event_sha256": event.sha256},
         view={
             **scope,
             "task_id": event.task_id,

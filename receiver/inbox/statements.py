@@ -126,10 +126,3 @@ SELECT_VERSIONS: Final = compile_statement(
     .with_for_update()
 )
 """Read the version and last event id of views, and lock the rows until the transaction ends."""
-
-SELECT_VIEW: Final = compile_statement(
-    select(_views.state, _views.task_version, _views.last_event_id, _views.applied_events).where(
-        same(receiver_task_views, *_VIEW_KEY)
-    )
-)
-"""Read a task's view without its result: state, version, last event, and number of applied events."""

@@ -162,10 +162,10 @@ class Store:
     ) -> dict[str, Verdict]:
         """Run the statements of the transaction. Without `compare`, a stale event makes it fail with NOT_NEWER."""
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
-        inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event.event_id"))])
+        inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         await transaction.execute(inbox, duplicate_ok=True)
         older = await self._older(transaction, records) if compare else {}
-        newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("event.task_id"))
+        newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
         if newer:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
         if calls is not None:

@@ -18,7 +18,7 @@ from receiver.setup.binding import unless_older
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
 
-    from orbit.sdk import DeliveryRecord, Failures, OrbitClient
+    from orbit.sdk import DeliveryRecord, OrbitClient
     from receiver.quarantine.rows import Quarantine
 
 PAGE: Final = 200
@@ -73,7 +73,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE) for state in _WAITING}
     waiting = [one for page in first.values() for one in page.deliveries]
     expired = await deliveries_in(client, subscription_id, DeliveryState.EXPIRED)
-    failures = await failures_of(client, subscription_id)
+    failures = await unless_older(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # a database that is away must not hide what Orbit says
         async with asyncio.timeout(DISCARDS_S):
@@ -103,11 +103,6 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
 def cause_of(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None:
     """Return why a delivery is not acknowledged. `discarded` are events that the quarantine has as discarded."""
     return DISCARDED if delivery.event_id in discarded else delivery.cause or None
-
-
-async def failures_of(client: OrbitClient, subscription_id: str) -> Failures | None:
-    """Count the failed deliveries, or return None if the node is too old. Raises OrbitError. Safe to cancel."""
-    return await unless_older(client.list_failures(subscription_id))
 
 
 async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:

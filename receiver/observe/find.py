@@ -10,8 +10,9 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.look import TooLarge
-from receiver.observe.backlog import failures_of, tried_deliveries
+from receiver.observe.backlog import tried_deliveries
 from receiver.repair.loss.frozen import frozen
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
@@ -84,7 +85,7 @@ async def failed_in_orbit(
 
     Orbit knows all of them, while the quarantine only has the first thousand.
     """
-    if not (failures := await failures_of(client, subscription_id)) or not failures.causes:
+    if not (failures := await unless_older(client.list_failures(subscription_id))) or not failures.causes:
         return []
     unfinished: set[str] = set()
     for task in [task_id] if task_id else [one.task_id for one in (await client.find_tasks(key or "")).tasks]:

@@ -24,7 +24,7 @@ except ImportError:
     from orbit.mysql.lane import Lane
     from receiver.handler import call_handler
     from receiver.inbox.store import Store
-    from receiver.install import init
+    from receiver.install import init  # isort: skip
 
     async def apply(handler, event, *, dsn, timeout_s):
         """Do what `receiver.testing` does in later releases."""

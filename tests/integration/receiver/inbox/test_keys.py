@@ -55,9 +55,9 @@ async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench) -
         await store.apply(an_event(number, task_id=an_id(number, kind="c")))
     await receiver.sql("ANALYZE TABLE receiver_inbox, receiver_task_views")
     record = record_of(an_event(1, task_id=an_id(1, kind="c")), consumer_name=NAME, queue_id=QUEUE)
-    given: dict[str, str | int | None] = {**record.identity, **record.view}
+    given: dict[str, str | int | None] = {**record.inbox, **record.view}
     given |= {"event_ids": [record.event_id], "task_ids": [record.task_id]}
-    for name in ("MARK_STALE", "SELECT_VERSIONS", "SELECT_VIEW"):
+    for name in ("MARK_STALE", "SELECT_VERSIONS"):
         statement = getattr(statements, name)
         sql = statement.sql({one: given[one] for one in statement.names}).decode()
         (plan,) = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql}")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from receiver.commands.progress import progress
+from receiver.commands.run import progress
 
 
 class Terminal(io.StringIO):

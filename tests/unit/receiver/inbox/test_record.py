@@ -45,7 +45,6 @@ def test_an_event_becomes_the_values_of_both_rows() -> None:
         '"result":{"a":18446744073709551617,"b":1.10},"state":"SUCCEEDED",'
         '"task_id":"' + TASK + '","task_version":"18446744073709551615"}'
     )
-    assert record.identity == {"consumer_name": "Task-View", "queue_id": QUEUE, "event_id": EVENT}
     assert record.inbox == {
         "consumer_name": "Task-View",
         "queue_id": QUEUE,
