@@ -327,8 +327,9 @@ class InboxQueue:
     def _note(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
         failure = entry.note(result)
-        if failure is not None and entry.in_doubt and entry.epoch:
-            self.health.unconfirmed(entry.event, failure)
+        # A group's failure counts here too: its events may wait for the locks of their own stalled COMMIT.
+        if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
+            self.health.unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.shared:
             self.health.settled([entry.event.event_id])
         return failure

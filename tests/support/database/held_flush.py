@@ -72,8 +72,16 @@ class HeldFlush:
         await until((self._folder / "held").exists)
 
     async def lock_waits(self) -> int:
-        """How many transactions wait for a row lock, for example the lock of a row whose COMMIT is delayed."""
-        ((count,),) = await admin.sql(self.server.admin, "SELECT COUNT(*) FROM performance_schema.data_lock_waits")
+        """How many transactions wait for a row lock, for example the lock of a row whose COMMIT is delayed.
+
+        An INSERT that stands still counts too. InnoDB latches a page that it wants to write until the redo log is
+        flushed, and no table shows who waits for a latch.
+        """
+        ((count,),) = await admin.sql(
+            self.server.admin,
+            "SELECT (SELECT COUNT(*) FROM performance_schema.data_lock_waits) + COUNT(*)"
+            " FROM performance_schema.processlist WHERE time >= 3 AND LOCATE('INSERT', info) AND id <> CONNECTION_ID()",
+        )
         return int(count)
 
 

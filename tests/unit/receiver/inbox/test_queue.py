@@ -100,7 +100,13 @@ async def test_a_later_event_of_a_task_waits_while_an_earlier_one_is_tried_again
     assert script.groups == [[an_id(1)]] * 3 + [[an_id(2)]]
 
 
-async def test_events_that_were_low_priority_leave_half_of_the_transactions_to_new_ones():
+async def test_a_group_that_waits_for_its_own_stalled_commit_begins_an_outage():
+    async with InboxQueue(Scripted(DOUBT, LOCKED, LOCKED, DUPLICATE, DUPLICATE)) as queue:
+        await decisions(queue, entry(1, epoch=1), entry(2, epoch=1))
+        assert queue.health.outages == 1
+
+
+async def test_events_of_low_priority_leave_half_of_the_transactions_to_new_ones():
     class Stuck(Scripted):
         async def apply_group(self, events, *rest):
             return [FIRST] if events[0].event_id == an_id(99) else await super().apply_group(events, *rest)
