@@ -18,10 +18,11 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.consume.deliveries import report_stored
+from receiver.inbox.access import if_migrated
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
-from receiver.observe.backlog import DISCARDED, follow_discards
+from receiver.observe.backlog import DISCARDED, discarded_in_orbit
 from receiver.repair.loss.frozen import frozen
 from receiver.setup.binding import unless_older
 
@@ -59,23 +60,27 @@ class EarlyRetry:
 
     async def run(self) -> Never:
         """Try again and again. Safe to cancel."""
+        failing = True
         while True:
             await asyncio.sleep(EVERY_S)
             try:
-                await self._round()
-                await follow_discards(self._client, self._subscription_id, self._quarantine)
+                # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
+                kept = await if_migrated(self._quarantine.open_ids())
+                failing = (failing or kept != set()) and await self._round()
+                if kept:  # copy Orbit's discards, for all who ask only the table
+                    await self._quarantine.discard(*await discarded_in_orbit(self._client, self._subscription_id, kept))
             except (OrbitError, DatabaseError) as error:
-                # Other lines report an outage of either, and a quarantine that is missing.
-                if isinstance(error, OrbitError) and not error.temporary:
+                if isinstance(error, OrbitError) and not error.temporary:  # other lines report an outage
                     _log.warning("failed events not tried early", reason=str(error))
 
-    async def _round(self) -> None:
+    async def _round(self) -> bool:
+        """Try one event of each cause. Return whether any were waiting."""
         failures = await unless_older(self._client.list_failures(self._subscription_id))
         groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED] if failures else []
         if not groups or self._queue.health.outage:
-            return
+            return bool(groups)
         if not (await self._client.get_subscription(self._subscription_id)).enabled:
-            return  # who pauses a subscription expects that nothing is stored
+            return True  # who pauses a subscription expects that nothing is stored
         causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
         begun, deadline = time.monotonic(), lease_clock.now() + EVERY_S
         entries = [
@@ -92,6 +97,7 @@ class EarlyRetry:
                     self._tally.handler_failed(decision.error.cause, new=False)
         for cause in repaired:
             await self._make_due(cause)
+        return True
 
     async def _make_due(self, cause: str | None) -> None:
         if count := await self._client.retry_failed(self._subscription_id, cause=cause):

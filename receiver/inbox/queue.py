@@ -267,14 +267,12 @@ class InboxQueue:
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
             self._serial_until = lease_clock.now() + SERIAL_S
-        current, followed = None if calls is None else calls.current, {one.event.task_id for one in self._waiting}
+        current, later = None if calls is None else calls.current, {one.event.task_id for one in self._waiting}
         if calls is not None and calls.stuck(error):
-            for one in self._waiting:
-                one.short_try = not one.low_priority
+            for one in (*group, *self._waiting):
+                one.short_try = not one.low_priority and one.event is not current
         results = [
-            TryResult(
-                error, len(group), None if current is None else one.event is current, one.event.task_id in followed
-            )
+            TryResult(error, len(group), None if current is None else one.event is current, one.event.task_id in later)
             for one in group
         ]
         self._decide(group, results)

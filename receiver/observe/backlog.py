@@ -124,11 +124,6 @@ async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: C
     return {one.delivery_id for one in discarded}.intersection(among)
 
 
-async def follow_discards(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> None:
-    """Mark the rows whose deliveries were discarded in Orbit, for all who ask only the table. Safe to cancel."""
-    await quarantine.discard(*await discarded_in_orbit(client, subscription_id, await quarantine.open_ids()))
-
-
 async def deliveries_in(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
     """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
     return [one async for page in delivery_pages(client, subscription_id, state) for one in page]

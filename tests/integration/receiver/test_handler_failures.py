@@ -12,10 +12,12 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
+from orbit.sdk import OrbitClient
 from receiver import Receiver
 from receiver.handler.call import call_handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
+from receiver.settings import load_consume
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
@@ -223,6 +225,21 @@ async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(sho
         rows = await shop.until(lambda rows: {row["state"] for row in rows} == {"ACKED"})
         assert await running.problems() == {}
     assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
+
+
+async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monkeypatch):
+    monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
+    await shop.failed_for_hours(2)
+    async with Receiver(variables=shop.variables):
+        await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})
+        discarded, _ = await shop.quarantine(2)
+        settings = load_consume(shop.variables)
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            await client.discard_delivery(discarded["delivery_id"])
+        await time_out(500)
+        await time_limit_runs(500)
+    marked = await shop.sql("SELECT delivery_id FROM receiver_quarantine WHERE discarded_at IS NOT NULL")
+    assert marked == [{"delivery_id": discarded["delivery_id"]}]
 
 
 @pytest.mark.long

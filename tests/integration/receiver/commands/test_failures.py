@@ -12,8 +12,6 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver.commands.status import collect
-from receiver.observe.backlog import follow_discards
-from receiver.quarantine.rows import Quarantine
 from receiver.settings import load_consume
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
@@ -222,22 +220,14 @@ async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     assert await shop.orders() == {tasks[wanted]: 1, tasks[without_row]: 1}
 
 
-async def test_a_discard_in_orbit_can_be_copied_and_an_older_node_is_named(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    discarded, waiting = (await shop.fail("order-1", "order-2")).values()
-    settings = load_consume(shop.variables)
-    quarantine = Quarantine(shop.tables.lane(), **settings.scope)
-    async with OrbitClient(settings.url, settings.credentials) as client:
-        await client.discard_delivery(discarded)
-        await follow_discards(client, settings.subscription_id, quarantine)
-    assert await quarantine.open_ids() == {waiting}
+async def test_an_older_node_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    await shop.fail("order-1")
 
     async def unknown_path(client: OrbitClient, _: str) -> object:
         return await client.get_subscription("0" * 32)
 
     monkeypatch.setattr(OrbitClient, "list_failures", unknown_path)
-    found = await collect(settings, None)
+    found = await collect(load_consume(shop.variables), None)
     (problem,) = found["problems"]
     assert (found["failing"], "too old" in found["failing_uncounted"], "too old" in problem) == (1, True, True)
 
