@@ -242,7 +242,12 @@ STATEMENTS = {name: one for name, one in vars(browse).items() if isinstance(one,
 
 
 @pytest.mark.parametrize("name", STATEMENTS)
-async def test_no_question_reads_a_whole_table(platform_dsn: DSN, name: str) -> None:
+async def test_no_question_reads_a_whole_table(platform_dsn: DSN, api: Api, name: str) -> None:
+    if name in {"STUCK", "RETRIES"}:  # of a table that it believes to be almost empty, MySQL reads no range
+        for _ in range(20):
+            await subscribe(api)
+        await cancelled_task(api)
+        await named_rows(platform_dsn, "ANALYZE TABLE deliveries")
     given: dict[str, Any] = dict.fromkeys(STATEMENTS[name].names, "0" * 32)
     given |= {"at": "2026-01-31", "states": ["FAILED"], "count": 3}
     sql = STATEMENTS[name].sql({one: given[one] for one in STATEMENTS[name].names}).decode()
