@@ -27,6 +27,8 @@ HANDLED["a9db0ec"] = {
     f"orbit.protocol.limits.Limits.__init__: Parameter default was changed: {name}"
     for name in ("delivery_batch", "window_default")
 }
+# That release marks it "Not public", and it needs two arguments whose classes no public module exports.
+HANDLED["52492b9"] = {"receiver.service.Receiver.for_command: Public object was removed: for_command"}
 
 
 @functools.cache
