@@ -19,6 +19,8 @@ from tests.support.processes.waiting import until
 from tests.support.receiver.bench import Bench, bench
 from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event, an_id, event_bytes
+from toxiproxy.common.faults import HoldCommit
+from toxiproxy.mysql.proxy import MySQLProxy
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -73,13 +75,21 @@ async def test_a_flush_that_fails_at_commit_ends_the_server_and_leaves_the_commi
     """The error for the binary log looks like a refusal, but the row is there after the restart."""
     store = receiver.store(times=PATIENT)
     await store.apply(an_event(1, version=1))
-    with disk.broken(files):
-        with pytest.raises(CommitUnconfirmed) as raised:
-            await store.apply(an_event(2, version=2))
-        await disk.held()
-        assert raised.value.errno == errno
-        await asyncio.to_thread(control.stop)  # it is about to end by itself
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        # The disk breaks when COMMIT is on its way. Before that, a flush in the background could end the server.
+        release = asyncio.Event()
+        armed = proxy.arm(HoldCommit(release))
+        behind = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=PATIENT)
+        committing = asyncio.create_task(behind.apply(an_event(2, version=2), budget_s=BUDGET_S))
+        await armed.wait(DECIDED_S)
+        with disk.broken(files):
+            release.set()
+            with pytest.raises(CommitUnconfirmed) as raised:
+                await committing
+            await disk.held()
+            await asyncio.to_thread(control.stop)  # it is about to end by itself
     await asyncio.to_thread(control.start)
+    assert raised.value.errno == errno
     assert await decided(store, an_event(2, version=2)) == then
     assert (await receiver.view())["applied_events"] == 2
 
