@@ -90,6 +90,29 @@ test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with
 	  tests/integration/receiver/inbox tests/integration/server/records/test_migrate.py \
 	  tests/integration/server/services/tasks/test_review_to_view.py
 
+# The site of test_django.py in two more environments. The newest Django needs a newer Python than this project does, so
+# without one, a conda client gets it. mysqlclient is built, which needs pkg-config and libmariadb-dev.
+new_python := $(shell for python in python3.14 python3.13 python3.12; do \
+  $$python $(new_enough) 2>/dev/null && echo $$python && break; done)
+conda := $(shell command -v micromamba || command -v mamba || command -v conda || echo micromamba)
+install_site = bin/python -m pip --disable-pip-version-check install --quiet -e . mysqlclient
+.cache/django-oldest/.installed: $(installed)
+	@$(venv)/bin/python -m venv --clear $(@D)
+	@$(@D)/$(install_site) 'Django==4.2.*' >&2
+	@touch $@
+.cache/django-newest/.installed: $(installed)
+	@rm -rf $(@D)
+	@$(if $(new_python),$(new_python) -m venv $(@D),$(conda) create -q -y -p $(CURDIR)/$(@D) -c conda-forge python=3.13 pip) >&2
+	@$(@D)/$(install_site) Django >&2
+	@touch $@
+
+.PHONY: test-django
+test-django: .cache/django-oldest/.installed .cache/django-newest/.installed ## Test the oldest and newest Django with both drivers
+	@for site in $(^D); do for driver in PyMySQL mysqlclient; do \
+	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
+	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
+	done; done
+
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
 test-mysql-8.4: $(installed) ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
@@ -138,10 +161,11 @@ screenshots: $(installed) ## Write the images in docs/images again, after a chan
 SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
+HANDLER ?= orm
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill
-	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)"
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=django
+	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $(HANDLER)
 
 .PHONY: failover
 failover: $(installed) ## Kill, cut off and restart the servers of a replicated MySQL at work, and print figures

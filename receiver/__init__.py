@@ -2,6 +2,7 @@
 
 service, testing    the receiver as a library, and the tests of handlers
 cli, commands/      the command line
+django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems and the page
 repair/             replay, reprocess, verify and prune
@@ -18,12 +19,23 @@ It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. No other p
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["BindingRefused", "Event", "Receiver", "Transaction", "include_name", "metadata"]
+__all__ = [
+    "BindingRefused",
+    "Event",
+    "Receiver",
+    "Router",
+    "SyncTransaction",
+    "Transaction",
+    "include_name",
+    "metadata",
+]
 
 _MODULES = {
     "BindingRefused": "receiver.setup.binding",
     "Event": "orbit.protocol.events.event",
     "Receiver": "receiver.service",
+    "Router": "receiver.handler.router",
+    "SyncTransaction": "receiver.handler.transaction",
     "Transaction": "receiver.handler.call",
     "include_name": "receiver.inbox.schema",
     "metadata": "receiver.inbox.schema",
@@ -32,6 +44,8 @@ _MODULES = {
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.call import Transaction
+    from receiver.handler.router import Router
+    from receiver.handler.transaction import SyncTransaction
     from receiver.inbox.schema import include_name, metadata
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused

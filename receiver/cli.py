@@ -8,6 +8,7 @@ connection was opened; 130 if interrupted.
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -25,6 +26,7 @@ from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
 from orbit.terminal.options import AddressOption
 from receiver.commands.bind import bind
+from receiver.commands.dismiss import dismiss
 from receiver.commands.doctor import doctor
 from receiver.commands.errors import log_end
 from receiver.commands.migrate import migrate
@@ -40,6 +42,7 @@ from receiver.commands.tail import tail
 from receiver.commands.verify import verify
 from receiver.consume.demo import demo
 from receiver.consume.run import DRAIN_S, consume
+from receiver.django.config import from_django
 from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
 from receiver.setup.subscribe import subscribe, window_advice
@@ -48,7 +51,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
-    from receiver.settings import ConsumeSettings, Settings
+    from receiver.django.config import from_django
+from receiver.settings import ConsumeSettings, Settings
 
 STOP_S: Final = 5.0
 """How long the demo may take to stop after a signal."""
@@ -65,10 +69,12 @@ def main() -> None:
     demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE, and consume needs ORBIT_SUBSCRIPTION_ID.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """
+    os.environ.update(read_settings(from_django))
 
 
 main.add_command(bind)
 main.add_command(completion)
+main.add_command(dismiss)
 main.add_command(doctor)
 main.add_command(migrate)
 main.add_command(prune)

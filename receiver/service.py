@@ -8,9 +8,11 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Self
 
 from orbit.runtime.shutdown import Shutdown
+from orbit.sdk import InvalidConfiguration
 from receiver.commands.errors import log_end, reason
 from receiver.consume.run import consume
-from receiver.settings import from_arguments, warn_of_exposure
+from receiver.django.config import from_running_django
+from receiver.settings import WRONG, from_arguments, warn_of_exposure
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -40,6 +42,10 @@ class Receiver:
         variables: Mapping[str, str] = os.environ,
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
+        try:
+            variables = {**variables, **from_running_django(variables, dsn)}
+        except WRONG as error:
+            raise InvalidConfiguration(str(error)) from None
         self._settings = from_arguments(
             variables, handler, credentials, dsn=dsn, url=url, subscription_id=subscription_id, name=name
         )

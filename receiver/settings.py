@@ -12,6 +12,7 @@
 | ORBIT_SUBSCRIPTION_ID             | consume       | the subscription to consume                                    |
 | RECEIVER_HANDLER                  | consume       | your own function, see `receiver.handler`                      |
 | RECEIVER_AUTO_REPLAY              | consume       | 1 or 0: replay lost events; default: only without a handler    |
+| RECEIVER_ACCEPT_OUTSIDE_WRITES    | consume       | 1: a handler's writes through other connections are intended   |
 | ORBIT_LOG_TRACEBACKS              | consume       | 1 logs the message and traceback of a failed handler           |
 | RECEIVER_HTTP, or --http          | consume       | where to answer for the monitoring; default: nowhere           |
 | RECEIVER_PAGE, or --page          | consume       | where to show the state in a browser; default: nowhere         |
@@ -23,8 +24,7 @@ value.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
@@ -37,7 +37,8 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
-from receiver.handler.call import VARIABLE, OnResult, call_handler, load_handler, unsuitable
+from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
+from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -76,11 +77,12 @@ class ConsumeSettings(Settings):
     subscription_id: str
     handler: OnResult | None = None
     auto_replay: bool | None = None
+    mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
 
     @property
     def for_store(self) -> dict[str, Any]:
         """The arguments of every store. All of them call the handler, because each can be the one that commits."""
-        return {**self.scope, "on_result": None if self.handler is None else partial(call_handler, self.handler)}
+        return {**self.scope, "on_result": None if self.handler is None else Handler(self.handler, self.mistakes)}
 
     @property
     def repairs(self) -> bool:
@@ -122,7 +124,13 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         subscription_id=_subscription_id(variables),
         handler=_handler(variables),
         auto_replay=_auto_replay(variables),
+        mistakes=load_mistakes(variables),
     )
+
+
+def load_mistakes(variables: Mapping[str, str]) -> Mistakes:
+    """Return where the mistakes of a handler are reported."""
+    return Mistakes(accept_outside_writes=bool(_switch(variables, ACCEPT_VARIABLE)))
 
 
 def from_arguments(
@@ -149,6 +157,7 @@ def from_arguments(
         return ConsumeSettings(
             handler=_handler(variables) if handler is None else check_handler(handler),
             auto_replay=_auto_replay(variables),
+            mistakes=load_mistakes(variables),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
             url=_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
@@ -164,7 +173,7 @@ def from_arguments(
 
 
 def check_handler(handler: OnResult) -> OnResult:
-    """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be awaited."""
+    """Return a handler that was given as an argument. Raises InvalidConfiguration if it is none."""
     if problem := unsuitable(handler):
         raise InvalidConfiguration(f"handler: {problem}")
     return handler
@@ -179,7 +188,7 @@ def wrong(variables: Mapping[str, str]) -> list[str]:
     """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
     found = []
     readers = (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler, wants_details)
-    for read in (*readers, _auto_replay):
+    for read in (*readers, _auto_replay, load_mistakes):
         try:
             read(variables)
         except WRONG as error:
@@ -222,9 +231,13 @@ def _handler(variables: Mapping[str, str]) -> OnResult | None:
 
 
 def _auto_replay(variables: Mapping[str, str]) -> bool | None:
-    value = Environment(variables).optional("RECEIVER_AUTO_REPLAY")
+    return _switch(variables, "RECEIVER_AUTO_REPLAY")
+
+
+def _switch(variables: Mapping[str, str], name: str) -> bool | None:
+    value = Environment(variables).optional(name)
     if value not in {None, "0", "1"}:
-        raise SettingsError("RECEIVER_AUTO_REPLAY", "must be 0 or 1")
+        raise SettingsError(name, "must be 0 or 1")
     return None if value is None else value == "1"
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import warnings
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -14,20 +16,25 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.usercode.results import Unfit, payload_of
-from receiver.handler.call import call_handler
+from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import CALL_S, Store
-from receiver.settings import DEFAULT_NAME, check_handler
+from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
 
 if TYPE_CHECKING:
     from receiver.handler.call import OnResult
 
-__all__ = ["Outcome", "apply", "make_event"]
+__all__ = ["HandlerWarning", "Outcome", "apply", "apply_sync", "make_event"]
 
 QUEUE_ID: Final = "1" * 32
 
 _TYPES: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
+
+
+class HandlerWarning(UserWarning):
+    """A write of the handler was not part of its event's transaction. A receiver reports this as a problem."""
 
 
 def make_event(
@@ -65,25 +72,39 @@ def make_event(
 
 
 async def apply(
-    handler: OnResult, event: Event, *, dsn: str, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
+    handler: OnResult, event: Event, *, dsn: str | None = None, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
 ) -> Outcome:
     """Store the event and commit the handler's rows, as a receiver does. Return "applied", "duplicate" or "stale".
 
     Creates the receiver's tables if the database has none. If the handler fails, everything is rolled back, and its own
-    exception is raised. `dsn` has no default, so that a test cannot write to the database of a real receiver by
-    accident. Safe to cancel, like `init` and `Store.apply`.
+    exception is raised. A write through another connection causes a HandlerWarning. The only default of `dsn` is
+    Django's test database, so that a test cannot write to that of a real receiver by accident. Safe to cancel, like
+    `init` and `Store.apply`.
     """
     check_handler(handler)
-    database = DSN.parse(dsn, source="dsn")
+    if dsn is None:
+        dsn = await dsn_of_async_tests()
+    database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
     try:
         async with Lane(database, name="receiver-testing") as lane:
-            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=partial(call_handler, handler))
+            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=Handler(handler, mistakes))
             return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
         # A CancelledError or SystemExit would end the test run instead of failing the test.
         if not isinstance(failed.error, Exception):
             raise failed from failed.error
         error = failed.error
+    finally:
+        for mistake in mistakes.take():
+            warnings.warn(f"{mistake.title}. {mistake.advice}", HandlerWarning, stacklevel=2)
     raise error  # outside of `except`, so that it keeps its own context
+
+
+def apply_sync(
+    handler: OnResult, event: Event, *, dsn: str | None = None, name: str = DEFAULT_NAME, timeout_s: float = CALL_S
+) -> Outcome:
+    """`apply` for a test that is not async."""
+    dsn = dsn_of_tests() if dsn is None else dsn
+    return asyncio.run(apply(handler, event, dsn=dsn, name=name, timeout_s=timeout_s))

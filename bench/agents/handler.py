@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sqlalchemy import CHAR, URL, String, bindparam, func, insert, select, text, update
@@ -16,7 +15,7 @@ from bench.events import QUEUE
 from bench.harness.agent import serve
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
-from receiver.handler.call import Transaction, call_handler
+from receiver.handler.call import Handler, Transaction
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 
@@ -79,7 +78,7 @@ class Handling:
             else:
                 await transaction.session.execute(UPDATE, _values(event))
 
-        async with queued(self._dsn, partial(call_handler, on_result)) as (queue, apply):
+        async with queued(self._dsn, Handler(on_result)) as (queue, apply):
             took = await self._measure(apply, concurrency)
         return took | {"events a group": queue.tally.commands / queue.tally.groups}
 

@@ -1,13 +1,22 @@
 """The handlers of `receiver consume` in benchmarks: one row for each result."""
 
 from orbit.protocol.events.event import Event
-from receiver import Transaction
+from receiver import Router, Transaction
+
+batches = Router()
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
     """Record the result."""
     row = {"task_id": event.task_id, "state": event.state}
     await transaction.execute("INSERT INTO orders (task_id, state) VALUES (:task_id, :state)", row)
+
+
+@batches.on("*", batch=True)
+async def on_results(transaction: Transaction, events: list[Event]) -> None:
+    """Record the results with one statement."""
+    rows = [{"task_id": event.task_id, "state": event.state} for event in events]
+    await transaction.execute("INSERT INTO orders (task_id, state) VALUES (:task_id, :state)", rows)
 
 
 async def on_known_result(transaction: Transaction, event: Event) -> None:

@@ -1,7 +1,7 @@
 """From events to committed views: Orbit with `receiver consume`, compared with NATS JetStream and the same Store.
 
 With a backlog, both run as fast as they can. Both give sets of up to 256 events to the same store. This shows the
-cost of Orbit's platform compared with a message broker. Two more cases show what disturbances and a handler cost. When
+cost of Orbit's platform compared with a message broker. Further cases show what disturbances and handlers cost. When
 idle, one event at a time is measured from the call that causes it (for Orbit the cancellation of a task, for NATS its
 publication) to the confirmation of its transaction.
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from bench.receiver import Receiver
 
 HANDLER: Final = {"RECEIVER_NAME": "handled", "RECEIVER_HANDLER": "bench.agents.on_result:on_result"}
+BATCHES: Final = {"RECEIVER_NAME": "batched", "RECEIVER_HANDLER": "bench.agents.on_result:batches"}
 PAUSE_S: Final = 0.05
 """The pause between events. It is longer than one event takes, so the system is idle again before the next one."""
 
@@ -66,6 +67,10 @@ def measure(run: Run) -> None:
                 _orbit_backlog(orbit, handling, 20)
                 handled = partial(_orbit_backlog, orbit, handling, events // 2)
                 run.compare("with a handler", Side("Orbit, handler", handled), backlog)
+            with running_receiver(orbit, producer, 1, **BATCHES) as handling:
+                _orbit_backlog(orbit, handling, 20)
+                handled = partial(_orbit_backlog, orbit, handling, events)
+                run.compare("with a batch handler", Side("Orbit, batch handler", handled), backlog)
 
 
 def _orbit_backlog(orbit: Orbit, receiver: Receiver, count: int, *, disturbed: bool = False) -> Sample:

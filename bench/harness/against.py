@@ -33,6 +33,9 @@ class Against(Run):
     def compare(self, case: str, subject: Side, reference: Side) -> None:
         """Compare the subject with its older version, instead of the benchmark's reference."""
         ready = self._code.call("next")["case"]
+        if ready is None:
+            self.say(f"{case}: {self._commit} does not have this case")
+            return
         if ready != case:
             raise RuntimeError(f"the other code measures {ready!r}, but this code measures {case!r}")
         old = Side(f"{subject.name} at {self._commit}", lambda: Sample(**self._code.call("measure")))

@@ -49,6 +49,12 @@ groups:
         annotations:
           summary: "Acknowledged events are missing. Run `receiver replay --missing` to bring them back."
           runbook_url: "docs/operations.md#receivereventsmissing"
+      - alert: ReceiverHandlerMistake
+        expr: receiver_handler_mistakes_total > 0
+        labels: {severity: page}
+        annotations:
+          summary: "Your handler writes outside its transaction, so rows can be doubled or lost."
+          runbook_url: "docs/operations.md#receiverhandlermistake"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
         for: 30m

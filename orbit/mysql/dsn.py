@@ -15,7 +15,8 @@ because it can silently continue without encryption.
 `ssl_cert` and `ssl_key` are the client's own certificate and its key, for accounts with REQUIRE X509. They have the
 names of the MySQL client's options, and turn TLS on like `ssl_ca`.
 
-`time_zone` (`+08:00`, `Asia/Shanghai`, `SYSTEM`) is the zone for the statements of a handler. Ours always use UTC.
+`time_zone` (`+08:00`, `Asia/Shanghai`, `SYSTEM`, or `DEFAULT` for the server's) is the zone for the statements of a
+handler. Ours always use UTC.
 
 A program that runs for months connects many times. If its DSN is in a file, each new connection takes the user and the
 password that the file has then. So they can be replaced without a restart.

@@ -55,7 +55,11 @@ def line_of(error: BaseException) -> str:
     Of a group, this is the line of its first member.
     """
     trace = _TRACEBACK.__get__(members(error)[0])
-    lines = [f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)]
+    return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)])
+
+
+def line_among(lines: list[str]) -> str:
+    """Return the last line of the user's program in a stack of `file:number`, which begins with the outermost call."""
     own = [line for line in lines if not line.startswith(_LIBRARIES)]
     return (own or _installed(lines) or lines or ["an unknown line"])[-1]
 

@@ -115,7 +115,7 @@ def open_sandbox(
         receiver = server.create_database("receiver")
         own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")  # for an application and its migrations
         privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
-        receiver_dsn = server.create_account(receiver, privileges)
+        receiver_dsn = server.create_account(receiver, privileges, for_tests=True)
         prune_dsn = server.create_account(receiver, RECEIVER_PRUNE_PRIVILEGES)
 
         platform_environ = {**without_replacements(environ), "ORBIT_MYSQL_DSN": platform_dsn.render()}

@@ -19,14 +19,14 @@ from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
-from receiver.handler.call import VARIABLE, OnResult, load_handler
+from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import BUDGET_S, Position, Run
 from receiver.repair.verify.reading import Reader
-from receiver.settings import load, warn_of_exposure
+from receiver.settings import load, load_mistakes, warn_of_exposure
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def reprocess(name: str, function: str) -> None:
     details = read_settings(wants_details)
     try:
         parse_name(name, "--run", max_length=_NAME_LENGTH)
-        handler = load_handler(function)
+        handler = Handler(load_handler(function), read_settings(load_mistakes))
     except (InvalidValue, SettingsError) as error:
         fail(str(error).replace(VARIABLE, "--handler"), USAGE)
     warn_of_exposure(settings.dsn)
@@ -63,7 +63,7 @@ def reprocess(name: str, function: str) -> None:
         say(f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials")
 
 
-async def _reprocess(settings: Settings, name: str, handler: OnResult, *, details: bool) -> Position:
+async def _reprocess(settings: Settings, name: str, handler: Handler, *, details: bool) -> Position:
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_again(lane)

@@ -27,6 +27,7 @@ from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import discarded_in_orbit, read_backlog
+from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck, NodeTooOld
@@ -45,6 +46,7 @@ COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 STORING: Final = "storing"
+MISTAKES: Final = "mistakes"
 
 T = TypeVar("T")
 
@@ -132,6 +134,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
         storing=found.pop(STORING, False),
+        mistakes=found.pop(MISTAKES, ()),
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
@@ -193,6 +196,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         if table not in tables.sizes:
             return f"there is no table {table}; run `receiver init`"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
+    found[MISTAKES] = await recorded(lane, settings)
     found["quarantined"] = None
     if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()

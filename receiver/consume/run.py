@@ -19,9 +19,11 @@ from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
+from receiver.handler.router import has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
+from receiver.observe.mistakes import record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
 from receiver.quarantine.keeper import Keeper
@@ -29,7 +31,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.loss.watch import LossWatch
 from receiver.repair.replay import replay_missing
-from receiver.setup.binding import admit, bind, check_binding
+from receiver.setup.binding import admit, admit_without_handler, bind, check_binding
 from receiver.setup.probe import Probe
 from receiver.setup.startup import check_handler_tables
 
@@ -52,7 +54,7 @@ TRANSACTIONS: Final = 4
 IN_HAND: Final = 768
 """Three sets: one on its way, one in a transaction, one being acknowledged."""
 IN_HAND_HANDLED: Final = 256
-"""A handler is slower, and other receivers can take the rest of the window meanwhile."""
+"""A call for each event is slower, and other receivers can take the rest of the window meanwhile."""
 IN_HAND_BYTES: Final = 16 * 1024 * 1024
 """64 of the largest results."""
 DRAIN_S: Final = 10.0
@@ -110,7 +112,7 @@ async def consume(
             client,
             settings.subscription_id,
             SetHandler(handler, IN_HAND, IN_HAND_BYTES),
-            concurrency=IN_HAND if settings.handler is None else IN_HAND_HANDLED,
+            concurrency=IN_HAND if settings.handler is None or has_batches(settings.handler) else IN_HAND_HANDLED,
             prefetch=0,
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
@@ -131,6 +133,7 @@ async def consume(
             lanes=lanes,
             database=queue.health,
             tally=tally,
+            mistakes=settings.mistakes,
             draining=shutdown.drain,
         )
         stack.push_async_callback(monitor.close)
@@ -139,7 +142,7 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        checked = await shutdown.unless(_check_both(client, settings, probe, lanes))
+        checked = await shutdown.unless(_check_both(client, settings, probe, store, lanes))
         if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -152,7 +155,8 @@ async def consume(
         )
         try:
             async with while_ready(monitor):
-                await _run(consumer, [_pause_in_outages(queue.health, consumer, store, probe), early.run()], shutdown)
+                outages = _pause_in_outages(queue.health, consumer, store, probe)
+                await _run(consumer, [outages, early.run(), record(settings.mistakes, lanes, settings.scope)], shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
 
@@ -198,7 +202,9 @@ async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(delay_s)
 
 
-async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Probe, lanes: LanePool) -> None:
+async def _check_both(
+    client: OrbitClient, settings: ConsumeSettings, probe: Probe, store: Store, lanes: LanePool
+) -> None:
     subscription = await _reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
@@ -207,6 +213,8 @@ async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Pro
     if binding := await _reach_orbit(partial(bind, client, probe.lane, settings, subscription)):
         # A lane connects again without an outage, so each connection is checked.
         lanes.hosts.admit = partial(admit, binding, settings)
+        if settings.handler is None:
+            store.admit = probe.store.admit = partial(admit_without_handler, settings.scope)
     if names := await probe.other_names():
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))

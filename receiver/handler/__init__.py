@@ -1,13 +1,20 @@
 """The user's handler, and SQLAlchemy for it on the transaction of its event.
 
-call          loads the function, calls it, and turns its errors into one failure
-transaction   what the handler gets: an AsyncConnection, an AsyncSession, `execute` and `fetch`
+call          makes one call in a task of its own, and turns its errors into one failure
+router        a function for each type of task
+function      loads a function, and runs it on the event loop or in a thread
+threads       the thread of a plain function
+watch         notices forgotten awaits, and writes through other connections
+transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
 dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
+mistakes      what is wrong with a handler although its event is stored
 errors        what a failed statement raises
 guard         which statements may leave
+values        how values are written into a statement
+timestamps    which times go into TIMESTAMP columns
 """
 
-from receiver.handler.call import OnResult
+from receiver.handler.function import OnResult
 from receiver.handler.transaction import Transaction
 
 __all__ = ["OnResult", "Transaction"]

@@ -17,9 +17,8 @@ the database, such as sending an e-mail. Write a row for that, and let another p
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from sqlalchemy.exc import StatementError
 
@@ -27,26 +26,37 @@ from orbit import tracing
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.transaction import CANCELLED
+from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
-from orbit.sdk.usercode import functions
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
+from receiver.handler.function import Function, NeedsThread, OnResult, unsuitable
 from receiver.handler.guard import NotAllowed
-from receiver.handler.transaction import Transaction, begin_call
+from receiver.handler.mistakes import Mistakes
+from receiver.handler.router import NoRoute, Router, line_of_router, route
+from receiver.handler.threads import in_thread
+from receiver.handler.transaction import CURRENT, Transaction, begin_call
+from receiver.handler.watch import late_write, watch
 from receiver.inbox.outcome import HandlerFailed
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
+    from receiver.handler.transaction import Call
+    from receiver.inbox.calls import Callback
 
-__all__ = ["VARIABLE", "OnResult", "Transaction", "call_handler", "load_handler", "unsuitable"]
+__all__ = ["AT_BEGIN", "VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
+AT_BEGIN: Final[set[Callable[[Call], object]]] = set()
+"""Called in the context of each call, before the function. `receiver.django` lends the transaction here."""
+
 _NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/receiver/handler/")
 
-OnResult: TypeAlias = Callable[[Transaction, "Event"], Awaitable[None]]
-"""The type of the function."""
+_log: Final = get_logger(__name__)
 
 
 def load_handler(name: str) -> OnResult:
@@ -60,68 +70,122 @@ def load_handler(name: str) -> OnResult:
     return cast("OnResult", found)
 
 
-def unsuitable(found: object) -> str:
-    """Return why this cannot be a handler, or an empty text."""
-    if not callable(found):
-        return "is not a function"
-    if functions.yields(found) or functions.returns_nothing(found):
-        return "must be an `async def` function"
-    try:
-        inspect.signature(found, follow_wrapped=False).bind(None, None)
-    except TypeError:
-        return "must take two arguments: the transaction and the event"
-    except ValueError:
-        pass  # a compiled function may have no signature
-    return ""
+class Handler:
+    """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.OnResult`."""
+
+    def __init__(self, handler: OnResult, mistakes: Mistakes | None = None) -> None:
+        self._target = handler if isinstance(handler, Router) else Function(handler)
+        self._mistakes = mistakes or Mistakes()
+
+    def split(self, events: Sequence[Event]) -> list[list[Event]]:
+        """Return the events of each call. A batch has the place of its first event."""
+        calls: dict[object, list[Event]] = {}
+        for event in events:
+            try:
+                function = self._function(event)
+            except HandlerFailed:
+                return [[event]]  # it fails the transaction, so no other call is worth making
+            if function is not None:
+                calls.setdefault(function if function.batch else event.event_id, []).append(event)
+        return list(calls.values())
+
+    async def call(self, transaction: mysql.Transaction, events: Sequence[Event]) -> Sequence[Callback]:
+        """Make one call within the events' transaction, which must be rolled back after any exception.
+
+        Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
+        it, and HandlerFailed for everything else. Safe to cancel.
+        """
+        function = self._function(events[0])
+        assert function is not None
+        watch()
+        for in_a_thread in (False, True):
+            call = await begin_call(transaction, events[0], self._mistakes)
+            call.strict = isinstance(self._target, Router)
+            call.dbapi.on_late = partial(late_write, call)
+            raised, caught = await _in_own_task(call, function, events, in_a_thread=in_a_thread)
+            if type(raised) is not NeedsThread:
+                break
+        database = transaction.failure
+        if database is not None and database.kind.passes and database.reason != CANCELLED:
+            raise database
+        for failure in (raised, caught, database):
+            if failure is not None:
+                raise _failed(function, events[0], failure)
+        await call.dbapi.clean_up()
+        return call.after_commit
+
+    async def after_commit(self, callbacks: Sequence[Callback]) -> None:
+        """Run callbacks in order, in a thread. They log their own errors. If this is cancelled, they go on."""
+        try:
+            await in_thread(lambda: [callback() for callback in callbacks])
+        except (NotAllowed, RuntimeError) as no_thread:
+            _log.error("on_commit callbacks not run", reason=str(no_thread))
+
+    def _function(self, event: Event) -> Function | None:
+        if isinstance(self._target, Function):
+            return self._target
+        try:
+            return route(self._target, event)
+        except NoRoute as error:
+            line = line_of_router(self._target)
+            raise HandlerFailed(event.event_id, class_name(error), line, None, str(error), error) from None
 
 
-async def call_handler(handler: OnResult, transaction: mysql.Transaction, event: Event) -> None:
-    """Call the function within the event's transaction, which must be rolled back after any exception.
+async def _in_own_task(
+    call: Call, function: Function, events: Sequence[Event], *, in_a_thread: bool
+) -> tuple[BaseException | None, Exception | None]:
+    """Return what the function has raised, and what else keeps its events from being stored.
 
-    Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught it,
-    and HandlerFailed for everything else. Safe to cancel.
+    A task has its own context variables, and is the key of scoped sessions. Tasks that the function has only created
+    begin before this one is awaited, so that `end` notices their statements.
     """
-    task = asyncio.current_task()
-    assert task is not None
-    cancelling = task.cancelling()
-    call = None
-    raised: BaseException | None = None
-    try:
-        call = await begin_call(transaction)
-        with tracing.within_storage(event):
-            await handler(call.transaction, event)
-            await call.flush()
-            await asyncio.sleep(0)  # a task that it has only created begins now, so that `end` notices its statement
-    except (KeyboardInterrupt, GeneratorExit):
-        raise
-    except BaseException as error:
-        if is_a(error, asyncio.CancelledError) and task.cancelling() > cancelling:
+
+    async def run() -> BaseException | None:
+        CURRENT.set(call)
+        try:
+            for prepare in AT_BEGIN:
+                prepare(call)
+            with tracing.within_storage(events[0]):
+                await function.run(call, list(events), in_a_thread=in_a_thread)
+        except (KeyboardInterrupt, GeneratorExit):
             raise
-        raised = error  # raised below, so that a log with the context does not show the event
+        except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop
+            return error
+        return None
+
+    caller = asyncio.current_task()
+    assert caller is not None
+    cancelling, returned = caller.cancelling(), False
+    call.task = asyncio.create_task(run(), name="receiver-handler")
+    try:
+        raised = await call.task
+        returned = raised is None
+    except asyncio.CancelledError as cancelled:
+        raised = cancelled
     finally:
-        caught = None if call is None else call.end()
-    database = transaction.failure
-    if database is not None and database.kind.passes and database.reason != CANCELLED:
-        raise database
-    for failure in (raised, caught, database):
-        if failure is not None:
-            raise _failed(handler, event, failure)
+        call.task = None
+        caught = await call.end(returned=returned)
+    if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancelling:
+        raise raised
+    return raised, caught
 
 
-def _failed(handler: OnResult, event: Event, failure: BaseException) -> HandlerFailed:
+def _failed(function: Function, event: Event, failure: BaseException) -> HandlerFailed:
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig
     errno, reason = None, ""
-    if type(cause) is NotAllowed:
+    if type(cause) in {NotAllowed, NoRoute}:
         reason = str(cause)
     elif type(cause) is StatementFailed:
         errno, reason = cause.errno, cause.reason
     elif type(cause).__module__ == "pymysql.err":
         errno = errno_of(cause)
-        reason = "the account lacks a privilege: GRANT it" if errno in DENIED else ""
+    elif type(cause).__module__ == "django.db.utils":
+        errno = next((number for number in cause.args[:1] if type(number) is int), None)
+    if errno in DENIED:
+        reason = reason or "the account lacks a privilege: GRANT it"
     line = line_of(failure)
-    if inspect.isfunction(handler) and (line == "an unknown line" or any(part in line for part in _NOT_THEIRS)):
-        # The function had already returned, as at the flush, or has caught the error.
-        line = f"{handler.__code__.co_filename}:{handler.__code__.co_firstlineno}"
+    if line == "an unknown line" or any(part in line for part in _NOT_THEIRS):
+        line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)

@@ -1,24 +1,27 @@
-"""The DB-API connection that SQLAlchemy uses for one call of a handler.
+"""The DB-API connection that SQLAlchemy and Django use for one call of a handler.
 
-It has no socket of its own. PyMySQL's cursor writes the values into a statement, and `query` passes the text through
-the guard to the event's transaction. So there is no way around the guard, whichever object made the statement.
+It has no socket of its own. PyMySQL's cursor writes the values into a statement, and `send` passes the text through
+the guard to the event's transaction, from the event loop or from any thread. So there is no way around the guard,
+whichever object made the statement.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
-from functools import cache
+import threading
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn
+from weakref import WeakKeyDictionary
 
 from pymysql import converters, cursors
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
+from receiver.handler import timestamps, values
 from receiver.handler.guard import ENDS, Guard, NotAllowed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from orbit.mysql.connection.driver import Result
     from orbit.mysql.connection.session import Application
@@ -26,36 +29,52 @@ if TYPE_CHECKING:
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
-
-@dataclass(frozen=True, slots=True)
-class Listed:
-    """Values that are written with commas between them, for `IN (:ids)`."""
-
-    values: Sequence[object]
+_tables: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
+"""For one transaction only, so that a migration of the user's tables needs no restart."""
 
 
-class _Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
+class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
+    """PyMySQL's cursor. It is its own connection, so that the answers of threads cannot be mixed up."""
+
+    encoding = "utf8"
+
+    def __init__(self, connection: GuardedConnection) -> None:
+        super().__init__(connection)
+        self.escape = self.literal = connection.escape
+
+    def _get_db(self) -> Any:
+        super()._get_db()  # raises if it is closed
+        return self
+
+    def query(self, sql: str | bytearray) -> None:
+        """Send a final text."""
+        self._result = self.connection.send(sql if isinstance(sql, str) else sql.decode())
+
     async def _async_soft_close(self) -> None:
         """SQLAlchemy calls this on cursors of asyncio drivers. All rows have been read, so nothing is left to do."""
 
 
 class GuardedConnection(PoolProxiedConnection):
-    """`failure` is the first thing that keeps the event from being stored, even if the handler has caught it."""
+    """`failure` is the first thing that keeps the event from being stored, even if the handler has caught it.
 
-    encoding = "utf8"
+    `on_late` is called for each statement that comes after `end`.
+    """
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
+        self.application = application
+        self.guard = Guard(application.sql_mode)
+        self.loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
         self._transaction = transaction
-        self._application = application
-        self._guard = Guard(application.sql_mode)
-        self._encoders = _encoders(backslashes=not application.doubles_quotes)
+        self._encoders = values.encoders(backslashes=not application.doubles_quotes)
         self._turn = asyncio.Lock()
         self._running = 0
-        self._ended = False
+        self._for_threads: set[asyncio.Task[Any]] = set()
         self._info: dict[Any, Any] = {}
-        self._result: Result | None = None  # the cursor reads it
         self.dbapi_connection = self.driver_connection = self
+        self.ended = False
         self.failure: Exception | None = None
+        self.on_late: Callable[[], object] = lambda: None
 
     @property
     def is_valid(self) -> bool:
@@ -65,44 +84,78 @@ class GuardedConnection(PoolProxiedConnection):
     def info(self) -> dict[Any, Any]:
         return self._info
 
+    @property
+    def on_loop(self) -> bool:
+        """Whether the caller is in the thread of the event loop, where it must not block."""
+        return threading.get_ident() == self._thread
+
     def character_set_name(self) -> str:
         return "utf8mb4"
 
     def cursor(self, *_: Any, **__: Any) -> Any:
-        return _Cursor(self)
+        return Cursor(self)
 
     def escape(self, value: object) -> str:
         """Write a value as the driver does."""
-        if isinstance(value, Listed):
-            return ", ".join(map(self.escape, value.values))
+        if isinstance(value, values.Listed):
+            return ", ".join(map(self.escape, value.values)) or values.NOTHING
         written: str = converters.escape_item(value, "utf8mb4", self._encoders)
+        if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
+            in_utc = not offset and self._transaction.time_zone in {None, "+00:00"}
+            return written if in_utc else timestamps.marked(written, value)
         return written
 
     literal = escape
 
-    def query(self, sql: str | bytearray) -> None:
+    def send(self, sql: str) -> Result:
         """Send a final text. Raises NotAllowed, the driver's errors, and StatementFailed after a fatal one."""
-        text = sql if isinstance(sql, str) else sql.decode()
-        try:
-            self._guard.check(text)
-        except NotAllowed as refusal:
-            self.fail(refusal)
-            raise
-        data = text.encode()
-        if len(data) + 1 >= self._application.max_allowed_packet:
-            # The server would close the connection, which looks like an outage.
-            self.refuse("a statement is larger than the server's max_allowed_packet")
-        self._result = await_only(self._send(data))
+        if not self.ended:
+            try:
+                self.guard.check(sql)
+            except NotAllowed as refusal:
+                self.fail(refusal)
+                raise
+            if self.on_loop:
+                result = await_only(self._send(sql))
+            else:
+                result = asyncio.run_coroutine_threadsafe(self._send_for_thread(sql), self.loop).result()
+            if result is not None:
+                return result
+        self.on_late()
+        raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
-    async def _send(self, sql: bytes) -> Result:
+    async def _send_for_thread(self, sql: str) -> Result | None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._for_threads.add(task)
+        try:
+            return await self._send(sql)
+        finally:
+            self._for_threads.discard(task)
+
+    async def _send(self, sql: str) -> Result | None:
+        """Return None if the call has ended before the statement's turn."""
         self._running += 1
         try:
             async with self._turn:
-                if self._ended:
-                    raise NotAllowed("the transaction was used after its handler had returned")
-                return await self._transaction.run_as_application(sql)
+                if self.ended:
+                    return None
+                data = (await self._with_moments(sql) if timestamps.MARK in sql else sql).encode()
+                if len(data) + 1 >= self.application.max_allowed_packet:
+                    # The server would close the connection, which looks like an outage.
+                    self.refuse("a statement is larger than the server's max_allowed_packet")
+                return await self._transaction.run_as_application(data)
         finally:
             self._running -= 1
+
+    async def _with_moments(self, sql: str) -> str:
+        statement, known = timestamps.Marked(sql, self.guard.opaque), _tables.setdefault(self._transaction, {})
+        if (names := statement.names) not in known:
+            tables: dict[str, dict[str, str]] = {}
+            for table, column, kind in await self._transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
+                tables.setdefault(table, {})[column] = kind
+            known[names] = tables
+        return statement.text(known[names])
 
     def commit(self) -> NoReturn:
         self.refuse(f"commit() is refused, because {ENDS}")
@@ -128,22 +181,20 @@ class GuardedConnection(PoolProxiedConnection):
         self.fail(refusal)
         raise refusal
 
-    def end(self) -> None:
-        """Accept no more statements: they would become part of another event, or of none."""
-        self._ended = True
+    async def end(self) -> None:
+        """Accept no more statements: they would become part of another event, or of none.
+
+        A thread cannot be cancelled, so its statement is. Safe to cancel: only the wait for that is given up.
+        """
+        self.ended = True
         if self._running:
             self.fail(NotAllowed("the handler returned before its statement had ended: await every task"))
+        if self._for_threads:
+            for task in self._for_threads:
+                task.cancel()
+            await asyncio.wait(self._for_threads)
 
-
-@cache
-def _encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
-    """Return the driver's encoders, with quotes that fit the SQL mode. Unknown types are written like `str`."""
-
-    def text(value: object, _: object = None) -> str:
-        plain = value if isinstance(value, str) else str(value)
-        return "'" + str(converters.escape_string(plain) if backslashes else plain.replace("'", "''")) + "'"
-
-    def binary(value: bytes, _: object = None) -> str:
-        return f"_binary X'{value.hex()}'"
-
-    return {**converters.encoders, str: text, bytes: binary, bytearray: binary, memoryview: binary}
+    async def clean_up(self) -> None:
+        """Remove what the call has left in MySQL's session, which the next event uses. A cancellation closes it."""
+        for sql in self.guard.resets():
+            await self._transaction.run_as_application(sql.encode())

@@ -9,7 +9,10 @@ from __future__ import annotations
 
 import re
 from functools import cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
 
 _CHANGES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
 _ALLOWED: Final = frozenset(
@@ -27,9 +30,12 @@ _REASONS: Final = {
 
 _FIRST_WORD: Final = re.compile(r"[\s(]*(\w*)")
 _SAVEPOINT: Final = re.compile(
-    r"(?:(?P<new>SAVEPOINT)|RELEASE\s+SAVEPOINT|ROLLBACK(?:\s+WORK)?\s+TO(?:\s+SAVEPOINT)?)\s+`?(?P<name>\w+)`?",
+    r"(?:(?P<new>SAVEPOINT)|RELEASE\s+SAVEPOINT|(?P<back>ROLLBACK)(?:\s+WORK)?\s+TO(?:\s+SAVEPOINT)?)"
+    r"\s+`?(?P<name>\w+)`?",
     re.ASCII,
 )
+_WRITES: Final = frozenset({*_CHANGES, "CALL", "LOAD", "TRUNCATE"})
+_WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
 _FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -42,21 +48,34 @@ class NotAllowed(ValueError):
 
 
 class Guard:
-    """Checks the statements of one call of a handler, for a session with `sql_mode`."""
+    """Checks the statements of one call of a handler, for a session with `sql_mode`.
+
+    `unflushed` returns the ids of the objects that the ORM session has yet to write, or None while the session itself
+    sets a savepoint.
+    """
 
     def __init__(self, sql_mode: str) -> None:
-        self._opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
-        self._savepoints: set[str] = set()
+        self.opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
+        self.unflushed: Callable[[], frozenset[int] | None] = frozenset
+        self._savepoints: dict[str, frozenset[int] | None] = {}
+        self._variables: set[str] = set()
+        self._locks = False
 
     def check(self, sql: str) -> None:
         """Raise NotAllowed unless `sql` is one statement that leaves the transaction and other events alone."""
-        code = self._opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
+        code = self.opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _FILE.search(code):
             raise NotAllowed("a file cannot be rolled back: write a row instead")
         first = found[1] if (found := _FIRST_WORD.match(code)) else ""
         if first in _ALLOWED or (first == "SET" and _sets_user_variables(code)):
+            self._locks |= "GET_LOCK" in code
+            if "@" in code:
+                quoted = self.opaque.pattern
+                self._variables.update(
+                    re.findall(rf"@@|(@(?:[\w$.]+|(?=['\"`])(?:{quoted})))|{quoted}", sql, re.DOTALL)
+                )
             return
         savepoint = _SAVEPOINT.fullmatch(code)
         if savepoint is None:
@@ -64,10 +83,27 @@ class Guard:
                 raise NotAllowed(f"{first} is refused, because {_REASONS[first]}")
             raise NotAllowed(f"a statement must be a query, {', '.join(_CHANGES)}, or about a savepoint")
         if savepoint["new"]:
-            self._savepoints.add(savepoint["name"])
+            self._savepoints[savepoint["name"]] = self.unflushed()
         elif savepoint["name"] not in self._savepoints:
             # Events share a transaction, so this could undo the rows of an earlier one.
             raise NotAllowed("the savepoint was not set for this event")
+        elif savepoint["back"] and self._savepoints[savepoint["name"]] not in {None, self.unflushed()}:
+            # The session would write a change from inside the savepoint later, or has lost one from before it.
+            raise NotAllowed("the session does not know of this savepoint: use transaction.session.begin_nested()")
+
+    def resets(self) -> Iterator[str]:
+        """Yield the statements that remove the @variables and named locks of the checked statements."""
+        if variables := sorted(self._variables - {""}):
+            yield "SET " + ", ".join(f"{name} = NULL" for name in variables)
+        if self._locks:
+            yield "DO RELEASE_ALL_LOCKS()"
+
+
+def writes(sql: str) -> bool:
+    """Whether a statement can change rows."""
+    code = _opaque(backslashes=True, ansi=False).sub(" ", sql).upper()
+    first = found[1] if (found := _FIRST_WORD.match(code)) else ""
+    return first in _WRITES or (first == "WITH" and _WITH_WRITES.search(code) is not None)
 
 
 @cache

@@ -2,34 +2,42 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
-from functools import cache, cached_property, lru_cache
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import cache, cached_property
 from inspect import CORO_CREATED, getcoroutinestate
 from types import CoroutineType, MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
 
-from sqlalchemy import URL, Connection, Engine, TextClause, event, text
+from sqlalchemy import URL, Connection, Engine, event
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
-from sqlalchemy.types import NullType
 from sqlalchemy.util import greenlet_spawn
 
-from receiver.handler.dbapi import GuardedConnection, Listed
+from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
 from receiver.handler.guard import ENDS, NotAllowed
+from receiver.handler.values import bound, text_clause
 
 if TYPE_CHECKING:
+    import asyncio
+
     from sqlalchemy import CursorResult, Executable
+    from sqlalchemy.orm import SessionTransaction
 
     from orbit.mysql import transaction as mysql
     from orbit.mysql.connection.session import Application
+    from orbit.protocol.events.event import Event
+    from receiver.handler.mistakes import Mistake, Mistakes
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
+
+CURRENT: Final[ContextVar[Call | None]] = ContextVar("receiver_call", default=None)
+"""The call to which the running code belongs. The tasks that it starts inherit this."""
 
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
@@ -40,7 +48,7 @@ _engines: Final[dict[Application, AsyncEngine]] = {}
 
 
 class Transaction:
-    """The transaction of one event. Use it only in the function that got it, and do not commit it."""
+    """The transaction of an async handler. Use it only in the function that got it, and do not commit it."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -52,7 +60,7 @@ class Transaction:
 
     @property
     def session(self) -> AsyncSession:
-        """An ORM session in this transaction. It is new for each event, and is flushed when the handler returns."""
+        """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
         return self._call.session
 
     async def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
@@ -60,23 +68,67 @@ class Transaction:
 
         If MySQL refuses it outside of a savepoint, the event is not stored, even if you catch the error.
         """
-        return (await greenlet_spawn(self._call.execute, statement, parameters)).rowcount
+        return await greenlet_spawn(self._call.execute, statement, parameters)
 
     async def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
         """Run a query like `execute`, and return its rows."""
-        result = await greenlet_spawn(self._call.execute, statement, parameters)
-        return [tuple(row) for row in result] if result.returns_rows else []
+        return await greenlet_spawn(self._call.fetch, statement, parameters)
+
+
+class SyncTransaction:
+    """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+
+    @property
+    def _async(self) -> Any:
+        # A plain function can pass this object to an async one, and return its coroutine, which runs on the loop.
+        return self._call.transaction if self._call.dbapi.on_loop else None
+
+    @property
+    def connection(self) -> Connection:
+        """SQLAlchemy Core in this transaction."""
+        return cast("Connection", self._async.connection if self._async else self._call.connection.sync_connection)
+
+    @property
+    def session(self) -> Session:
+        """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
+        return cast("Session", self._async.session if self._async else self._call.session.sync_session)
+
+    def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
+        """See `Transaction.execute`."""
+        return (self._async or self._call).execute(statement, parameters)
+
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NONE) -> list[tuple[Any, ...]]:
+        """See `Transaction.fetch`."""
+        return (self._async or self._call).fetch(statement, parameters)
+
+
+def call_of(transaction: Transaction | SyncTransaction) -> Call:
+    """Return the call to which a transaction belongs."""
+    return transaction._call  # noqa: SLF001 - hidden from users only
 
 
 class Call:
-    """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event."""
+    """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
-    def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection) -> None:
+    In a `strict` call, a write through another connection is refused, and not only reported. `at_end` are called when
+    the handler has returned. They can fail the event, and can add to `after_commit`.
+    """
+
+    def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
         self._engine = engine
         self._connection = _Connection(engine.sync_engine, dbapi)
         self._connection.dbapi = dbapi
         self._connection.begin()
+        self._event = event
         self.dbapi = dbapi
+        self.mistakes = mistakes
+        self.task: asyncio.Task[Any] | None = None
+        self.strict = self.succeeded = False
+        self.at_end: list[Callable[[], object]] = []
+        self.after_commit: list[Callable[[], object]] = []
         self.coroutines: list[CoroutineType[Any, Any, Any]] = []
         self.transaction: Transaction = self._watched(Transaction, self)
 
@@ -96,44 +148,71 @@ class Call:
         )
         assert isinstance(session.sync_session, _Session)
         session.sync_session.dbapi = self.dbapi
+        self.dbapi.guard.unflushed = session.sync_session.unflushed
         return session
 
-    def execute(self, statement: str | Executable, parameters: Parameters) -> CursorResult[Any]:
+    def execute(self, statement: str | Executable, parameters: Parameters) -> int:
+        result = self._run(statement, parameters)
+        return 0 if result is None else result.rowcount
+
+    def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
+        result = self._run(statement, parameters)
+        return [tuple(row) for row in result] if result is not None and result.returns_rows else []
+
+    def _run(self, statement: str | Executable, parameters: Parameters) -> CursorResult[Any] | None:
         rows = [parameters] if isinstance(parameters, Mapping) else parameters
-        parameters = [{name: _value(statement, name, value) for name, value in row.items()} for row in rows]
+        parameters = [{name: bound(statement, name, value) for name, value in row.items()} for row in rows]
+        clause: Any = text_clause(statement) if isinstance(statement, str) else statement
+        if not parameters and any(one.required for one in clause.compile(self._connection).binds.values()):
+            return None  # for an empty list, SQLAlchemy would insert one row of defaults
         try:
-            return self._connection.execute(_text(statement) if isinstance(statement, str) else statement, parameters)
+            result: CursorResult[Any] = self._connection.execute(clause, parameters or None)
         except DBAPIError as error:
             if not self._connection.in_nested_transaction():
                 self.dbapi.fail(error)
             raise
+        return result
 
-    async def flush(self) -> None:
-        """Write what the handler has left in its session. A cancellation closes the connection."""
-        if "session" not in vars(self) or self.dbapi.failure is not None:
-            return
-        session = self.session.sync_session
-        if not session.is_active:
-            self.dbapi.rollback()
-            return
+    @property
+    def must_flush(self) -> bool:
+        """Whether `flush` has something to do."""
+        if "session" not in vars(self) or self.dbapi.failure is not None or self.dbapi.ended:
+            return False
+        session: Any = self.session.sync_session
+        return not session.is_active or bool(session.unflushed())
+
+    def flush(self) -> None:
+        """Write what the handler has left in its session. Call it in a thread or a greenlet."""
         for _ in range(_FLUSHES):
-            if not (session.new or session.dirty or session.deleted):
+            if not self.must_flush:
                 return
-            await self.session.flush()
+            if self.session.is_active:
+                self.session.sync_session.flush()
+            else:
+                self.dbapi.rollback()
         self.dbapi.refuse("each flush of the session makes new changes")
 
-    def end(self) -> Exception | None:
-        """Accept no more statements. Return why the event must not be stored, or None."""
-        self.dbapi.end()
+    async def end(self, *, returned: bool) -> Exception | None:
+        """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
+        await self.dbapi.end()
         for coroutine in self.coroutines:
             if getcoroutinestate(coroutine) == CORO_CREATED:
                 self.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
                 coroutine.close()
-        if "session" in vars(self):
+        for action in self.at_end:
+            action()
+        # After a timeout, a thread can still be using the session.
+        if returned and "session" in vars(self):
             if self.session.new or self.session.dirty or self.session.deleted:
                 self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
             self.session.expunge_all()
+        self.succeeded = returned and self.dbapi.failure is None
         return self.dbapi.failure
+
+    def report(self, mistake: Mistake) -> None:
+        """Report a mistake, from any thread."""
+        with suppress(RuntimeError):  # the event loop is closed
+            self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self._event)
 
     def _watched(self, kind: type, *arguments: Any, **options: Any) -> Any:
         made = _watching(kind)(*arguments, **options)
@@ -141,7 +220,7 @@ class Call:
         return made
 
 
-async def begin_call(transaction: mysql.Transaction) -> Call:
+async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mistakes) -> Call:
     """Prepare a call of a handler. Only the first one of a connection asks the server anything. Safe to cancel."""
     application = await transaction.application()
     dbapi = GuardedConnection(transaction, application)
@@ -150,7 +229,7 @@ async def begin_call(transaction: mysql.Transaction) -> Call:
         if len(_engines) >= _ENGINES_MOST:
             _engines.clear()
         _engines[application] = engine
-    return Call(_engines[application], dbapi)
+    return Call(_engines[application], dbapi, event, mistakes)
 
 
 def _engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
@@ -182,14 +261,34 @@ class _Connection(_NeverEnds, Connection):
 
 
 class _Session(_NeverEnds, Session):
-    pass
+    _beginning = False
+
+    def begin(self, nested: bool = False) -> SessionTransaction:
+        """Set a savepoint, also for `begin()`: the event's transaction has begun, and must outlast the block."""
+        transaction = super().begin(nested=True)
+        # The session would wait for its own first statement, and so not undo those of `transaction.execute`.
+        self._beginning = True
+        try:
+            self.connection()
+        finally:
+            self._beginning = False
+        return transaction
+
+    def unflushed(self) -> frozenset[int] | None:
+        """See `Guard.unflushed`."""
+        return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
+
+    def add(self, instance: object, *arguments: Any, **options: Any) -> None:
+        if self.dbapi.ended:
+            self.dbapi.on_late()  # nothing will flush it
+        super().add(instance, *arguments, **options)
 
 
 @cache
 def _watching(kind: type) -> type:
     """Return a subclass that notes the coroutines of its methods that change what is stored.
 
-    After a forgotten `await`, Python only prints a warning, and the event would be acknowledged without its row.
+    `watch` notices any coroutine when Python frees it. These are noticed even if something still refers to them.
     """
 
     def noting(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -201,28 +300,3 @@ def _watching(kind: type) -> type:
 
     names = ("execute", "exec_driver_sql", "run_sync", "merge", "delete", "commit", "rollback")
     return type(kind.__name__, (kind,), {name: noting(getattr(kind, name)) for name in names if hasattr(kind, name)})
-
-
-@lru_cache(maxsize=256)
-def _text(statement: str) -> TextClause:
-    return text(statement)
-
-
-def _value(statement: str | Executable, name: str, value: object) -> object:
-    """Apply two rules of `execute` that SQLAlchemy lacks: a list fills `IN (:ids)`, and a string's times are UTC."""
-    if isinstance(statement, str) and isinstance(value, datetime) and value.tzinfo is not None:
-        return value.astimezone(UTC)
-    if isinstance(value, list | tuple | range) and _takes_list(statement, name):
-        return Listed([_value(statement, name, one) for one in value])
-    return value
-
-
-def _takes_list(statement: str | Executable, name: str) -> bool:
-    clause = _text(statement) if isinstance(statement, str) else statement
-    if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
-        return False
-    binds: Any = clause.get_children()
-    untyped = any(one.key == name and isinstance(one.type, NullType) and not one.expanding for one in binds)
-    if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
-        raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
-    return untyped

@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
-from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, Kind, NotCommitted, Stage
+from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.runtime.exceptions import line_of
+from orbit.runtime.logs import get_logger
+from receiver.inbox.decision import LARGEST_GROUP
 from receiver.inbox.outcome import HandlerFailed
 
 if TYPE_CHECKING:
@@ -25,20 +28,21 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[None]]"
-"""Writes more rows for an event in its transaction. Raises HandlerFailed and StatementFailed."""
+Callback: TypeAlias = Callable[[], object]
 
 HANDLER_S: Final = 4.0
 """Running out of time is only the handler's failure if it had at least so long for this event."""
 GROUP_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
 """The handler's time for a whole group: the aim, and the limit. Others wait 2 s for the rows that it has locked."""
-LARGEST_HANDLED: Final = 64
+MOST_CALLS: Final = 64
 """A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another."""
 SHORT_TRY_S: Final = 0.05
 """MySQL waits at least a second for a lock, so only the client can give up sooner."""
 COMMIT_S: Final = 0.25
 """The handler must leave so much of the transaction's time."""
+AFTER_COMMIT_S: Final = 5.0
+"""The acknowledgement waits at most so long for the callbacks of a transaction."""
 ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
@@ -49,11 +53,26 @@ _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
 _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is not ours
 
+_log: Final = get_logger(__name__)
+
+
+class OnResult(Protocol):
+    """Writes more rows for events in their transaction."""
+
+    def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
+        """Return the events of each call. Those that need none are left out."""
+
+    async def call(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[Callback]:
+        """Make one call, and return what must run after the COMMIT. Raises HandlerFailed and StatementFailed."""
+
+    async def after_commit(self, callbacks: Sequence[Callback]) -> None:
+        """Run these. Raises nothing. If this is cancelled, they go on."""
+
 
 class Calls:
-    """Runs one transaction until `deadline` on the loop's clock. Each call of a short try takes at most `short_s`.
+    """Runs one transaction until `deadline` on the loop's clock. In a short try, each event has at most `short_s`.
 
-    `done` calls have returned, after `took_s` in total. `current` is the event whose call has not.
+    `returned` calls have handled `done` events, in `took_s`. `current` are the events whose call has not returned.
     """
 
     def __init__(
@@ -70,38 +89,61 @@ class Calls:
         self._session = (0, "")
         self.overrun: BaseException | None = None
         """What ended the call that ran out of time."""
-        self.current: Event | None = None
-        self.done = 0
+        self._callbacks: list[Callback] = []
+        self.current: Sequence[Event] = ()
+        self.returned = self.done = 0
         self.took_s = 0.0
 
     async def run(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Like `Lane.run`, for a `work` that uses `call`. Raises HandlerFailed if a call has used up its own time."""
         try:
-            return await lane.run(work, budget_s=self._deadline - self._now())
+            self._callbacks = []
+            value = await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
-            if self.overrun is None or self.current is None:
+            if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     await self._clean_up(lane)  # it may have cancelled a statement itself
+                elif isinstance(error, CommitUnconfirmed) and self._callbacks:
+                    # If the next try finds the events stored, nothing tells by whose transaction.
+                    reason = "the COMMIT got no answer; they only run if the handler is called again"
+                    _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
                 raise
+        else:
+            await self._after_commit()
+            return value
         if not await self._clean_up(lane):
             raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
         if self._had_s < HANDLER_S:
             raise NotCommitted(None, Kind.RETRY, Stage.WORKING, BUDGET_SPENT)
         reason = f"it did not end within {self._had_s:.1f} s"
-        raise HandlerFailed(self.current.event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
+        raise HandlerFailed(self.current[0].event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
 
-    async def call(self, transaction: Transaction, event: Event) -> None:
-        """Call the handler. Safe to cancel."""
+    async def _after_commit(self) -> None:
+        if self._callbacks:
+            begun = self._now()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(AFTER_COMMIT_S):
+                    await self._on_result.after_commit(self._callbacks)
+            self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
+
+    async def call(self, transaction: Transaction, events: Sequence[Event]) -> None:
+        """Call the handler for these events. Safe to cancel."""
+        parts = self._on_result.split(events)
+        for part in parts:
+            await self._call(transaction, part)
+        self.done += len(events) - sum(map(len, parts))
+
+    async def _call(self, transaction: Transaction, events: Sequence[Event]) -> None:
         if self._transaction is None:
             self._transaction = transaction
             ((session_id, server),) = await transaction.fetch(_WHO)
             self._session = session_id, server
         begun = self._now()
-        self.current = event
-        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s, self._short_s)
+        self.current = events
+        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s, self._short_s * len(events))
         async with asyncio.timeout(self._had_s) as limit:
             try:
-                await self._on_result(transaction, event)
+                self._callbacks += await self._on_result.call(transaction, events)
             except BaseException as error:
                 if limit.expired():
                     self.overrun = error
@@ -110,13 +152,14 @@ class Calls:
         if limit.expired() or took_s > self._had_s:  # it has caught its cancellation, or blocked the event loop
             self.overrun = TimeoutError()
             raise self.overrun
-        self.current = None
-        self.done += 1
+        self.current = ()
+        self.returned += 1
+        self.done += len(events)
         self.took_s += took_s
 
     def stuck(self, error: Exception) -> bool:
         """Whether a call that had its usual time has waited in vain, and is not just the last one of a slow group."""
-        if self.current is None or self._short_s < math.inf:
+        if not self.current or self._short_s < math.inf:
             return False
         if self.overrun is not None:
             return self._had_s > self.took_s
@@ -154,21 +197,22 @@ class Pace:
 
     def __init__(self) -> None:
         self.group_size = 8
-        self._call_s = 0.0
+        self._event_s = 0.0
 
     @property
     def short_try_s(self) -> float:
-        """The time after which a call is unusually long."""
-        return max(SHORT_TRY_S, 4 * self._call_s)
+        """The time after which the call for one event is unusually long."""
+        return max(SHORT_TRY_S, 4 * self._event_s)
 
     def learn(self, calls: Calls, error: Exception | None) -> None:
         """Learn from a transaction that has ended, perhaps with an error."""
         if calls.done:
-            self._call_s = calls.took_s / calls.done
+            self._event_s = calls.took_s / calls.done
         if error is None and calls.done:
-            self.group_size = min(LARGEST_HANDLED, 2 * self.group_size, int(GROUP_S / max(self._call_s, 1e-6)))
+            most = min(LARGEST_GROUP, MOST_CALLS * calls.done // max(calls.returned, 1))
+            self.group_size = min(most, 2 * self.group_size, int(GROUP_S / max(self._event_s, 1e-6)))
         elif calls.overrun is not None:
             self.group_size = int(calls.done * GROUP_S / GROUP_LIMIT_S)
-        elif calls.current is not None:  # all calls before the failing one were in vain
+        elif calls.current:  # all calls before the failing one were in vain
             self.group_size //= 2
         self.group_size = max(1, self.group_size)

@@ -46,14 +46,14 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    If a whole transaction has failed, `group` is the number of its events. `suspect` tells whether the handler was
-    working on this event at that moment, and is None if it was working on none. `followed` is true if a later event of
-    the same task waits behind this one.
+    If a whole transaction has failed, `group` is the number of its events. If the handler was working on this
+    event at that moment, `suspect` is the number of events in that call. It is 0 if it was working on others, and None
+    if on none. `followed` is true if a later event of the same task waits behind this one.
     """
 
     verdict: Applied | Exception
     group: int = 1
-    suspect: bool | None = None
+    suspect: int | None = None
     followed: bool = False
 
     @property
@@ -168,7 +168,7 @@ def retry_delay(attempt: int) -> float:
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
     """Whether the event waits for a row that somebody else has locked, and should do so in Orbit."""
     failure = result.verdict
-    if not isinstance(failure, NotCommitted) or not (result.suspect or result.group == 1):
+    if not isinstance(failure, NotCommitted) or not (result.suspect == 1 or result.group == 1):
         return False
     # An event in doubt may wait for its own earlier COMMIT. One that is followed would be overtaken while it is away.
     if not state.epoch or state.in_doubt or result.followed:
@@ -179,7 +179,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
 def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
     if result.suspect is not None:
-        return 1 if result.suspect else state.largest_group
+        return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
     if isinstance(failure, NotCommitted) and (_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
         return result.group // 2

@@ -267,14 +267,15 @@ class InboxQueue:
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
             self._serial_until = lease_clock.now() + SERIAL_S
-        current, later = None if calls is None else calls.current, {one.event.task_id for one in self._waiting}
+        suspects = set() if calls is None else {event.event_id for event in calls.current}
+        later = {one.event.task_id for one in self._waiting}
         if calls is not None and calls.stuck(error):
             for one in (*group, *self._waiting):
-                one.short_try = not one.low_priority and one.event is not current
-        results = [
-            TryResult(error, len(group), None if current is None else one.event is current, one.event.task_id in later)
-            for one in group
-        ]
+                one.short_try = not one.low_priority and suspects != {one.event.event_id}
+        results = []
+        for one in group:
+            suspect = len(suspects) * (one.event.event_id in suspects) if suspects else None
+            results.append(TryResult(error, len(group), suspect, one.event.task_id in later))
         self._decide(group, results)
         self._end_waits()  # if an outage has begun, no other event is tried
 

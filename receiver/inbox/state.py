@@ -33,6 +33,11 @@ _INSERT: Final = (
 )
 _WRITE: Final = sql(f"{_INSERT} value = new.value, updated_at = new.updated_at")
 _KEEP: Final = sql(f"{_INSERT} value = receiver_state.value")
+NAMED_LIKE: Final = sql(
+    "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
+    " ORDER BY name LIMIT $most"
+)
+"""Find values by the beginning of their names. An empty one stands for none, because the account cannot delete."""
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"

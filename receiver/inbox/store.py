@@ -21,7 +21,7 @@ from receiver.inbox.schema import SHAPES
 from receiver.inbox.statements import ADVANCE_MANY, INSERT_MANY, MARK_STALE, NOT_NEWER, SELECT_MANY, SELECT_VERSIONS
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -54,7 +54,7 @@ class Store:
     """The inbox and the views of one consumer of one queue. With a lane it allows one call at a time, with a pool many.
 
     `on_result` is called for each event that updates its task's view, after this. Its rows are committed or rolled back
-    together with the event.
+    together with the event. `admit` runs at the end of each transaction, and can refuse it with NotCommitted.
     """
 
     def __init__(
@@ -62,6 +62,7 @@ class Store:
     ) -> None:
         self._lane = lane
         self.on_result = on_result
+        self.admit: Callable[[Transaction], Awaitable[None]] | None = None
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         # For how many more groups duplicates, and stale events, are expected.
         self._looks = self._compares = 0
@@ -169,8 +170,9 @@ class Store:
         if newer:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
         if calls is not None:
-            for record in newer:
-                await calls.call(transaction, record.event)
+            await calls.call(transaction, [record.event for record in newer])
+        if self.admit is not None:
+            await self.admit(transaction)
         return older | {record.event_id: _FIRST for record in newer}
 
     async def _older(self, transaction: Transaction, records: Sequence[Record]) -> dict[str, Verdict]:

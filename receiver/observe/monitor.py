@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
+    from receiver.handler.mistakes import Mistakes
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
     from receiver.observe.tally import Tally
@@ -62,6 +63,7 @@ class Monitor:
         lanes: LanePool,
         database: Health,
         tally: Tally,
+        mistakes: Mistakes,
         draining: asyncio.Event,
         loss: LossWatch,
     ) -> None:
@@ -74,6 +76,7 @@ class Monitor:
         """What the receiver's connections know about the database's primary."""
         self.health = database
         self.tally = tally
+        self._mistakes = mistakes
         self.loss = loss
         self._draining = draining
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
@@ -172,6 +175,11 @@ class Monitor:
             "receiver_attempts_left",
             "Attempts that were left when an event was not stored.",
             tally.attempts_left,
+        )
+        yield metrics.counter(
+            "receiver_handler_mistakes_total",
+            "Writes of the handler that were not part of their event's transaction.",
+            self._mistakes.count,
         )
         if self.loss.missing is not None:
             yield metrics.gauge(

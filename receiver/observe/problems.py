@@ -12,9 +12,10 @@ from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from receiver.observe.backlog import Backlog
+    from receiver.observe.mistakes import Recorded
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
@@ -44,6 +45,7 @@ def problems(
     missing: int | None = None,
     doubt_s: float = 0.0,
     storing: bool = False,
+    mistakes: Iterable[Recorded] = (),
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
@@ -51,7 +53,7 @@ def problems(
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
     event was stored a moment ago.
     """
-    found = list(_now(checks, database))
+    found = [*_now(checks, database), *map(_mistake, mistakes)]
     failing = {} if isinstance(backlog, str) else backlog.failing
     every = checks.get("handler")
     if every and not any(map(_of_handler, failing)):
@@ -141,6 +143,18 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             title="The receiver is stopping",
             advice="It got a signal and finishes its running transactions. If nobody knows why, find out who sent it.",
         )
+
+
+def _mistake(recorded: Recorded) -> Problem:
+    return Problem(
+        source="handler",
+        title=recorded.mistake.title,
+        advice=f"{recorded.mistake.advice} It last happened at {recorded.at:%Y-%m-%d %H:%M:%S} UTC, for event"
+        f" {recorded.event_id}. When you have restarted the receiver and checked your rows, run:",
+        command="receiver dismiss",
+        section="ReceiverHandlerMistake",
+        urgent=True,
+    )
 
 
 def _quarantined(count: int, uncounted: str | None) -> Problem:

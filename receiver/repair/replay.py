@@ -25,6 +25,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.inbox import state
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
@@ -33,7 +34,7 @@ from receiver.inbox.store import CALL_S, Store
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.repair import RepairRefused
-from receiver.setup.binding import admit
+from receiver.setup.binding import admit, admit_without_handler
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -91,10 +92,12 @@ async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIter
     async with (
         LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
         LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
-        InboxQueue(Store(lanes, **settings.for_store), TRANSACTIONS) as queue,
+        InboxQueue(store := Store(lanes, **settings.for_store), TRANSACTIONS) as queue,
     ):
         if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
             lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
+            if settings.handler is None and not await state.usable(aside):
+                store.admit = partial(admit_without_handler, settings.scope)
         yield Replay(client, settings.subscription_id, queue, aside, settings.scope)
 
 

@@ -24,7 +24,7 @@ from receiver.inbox.access import again
 from receiver.setup.startup import CALL_S, MIGRATE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -135,6 +135,16 @@ async def admit(bound: Binding, settings: Settings, transaction: Transaction) ->
     """
     if not (await identify(transaction, settings)).matches(bound):
         reason = "this is not the database to which the subscription is bound"
+        raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
+
+
+async def admit_without_handler(scope: Mapping[str, str], transaction: Transaction) -> None:
+    """Raise NotCommitted, which pauses a receiver without a handler, once another instance has started with one.
+
+    That instance commits its mark before it takes a delivery, and this reads the mark after the events have arrived.
+    """
+    if await state.read(transaction, scope, HANDLER) == "true":
+        reason = "another instance has started with a handler, so your rows would not be written: set RECEIVER_HANDLER"
         raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
 
 

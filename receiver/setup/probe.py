@@ -42,7 +42,7 @@ class Probe:
 
     def __init__(self, lane: Lane, *, consumer_name: str, queue_id: str, on_result: OnResult | None = None) -> None:
         self.lane = lane
-        self._store = Store(lane, consumer_name=consumer_name, queue_id=queue_id, on_result=on_result)
+        self.store = Store(lane, consumer_name=consumer_name, queue_id=queue_id, on_result=on_result)
         self._proving: dict[str, str] | None = None
         """The row of a `prove_commit` that has not succeeded yet."""
 
@@ -66,7 +66,7 @@ class Probe:
             if not await self.prove_commit() and in_doubt is not None:
                 # The outage began with the first events, so there is no row for a test COMMIT. Commit one of them.
                 with suppress(EventRefused):
-                    await self._store.apply(in_doubt)
+                    await self.store.apply(in_doubt)
         except (NotCommitted, CommitUnconfirmed) as error:
             facts = {"errno": error.errno, "kind": str(error.kind), "reason": error.reason or None}
             _log.warning("database still unavailable", **facts, probes=probes)
@@ -84,15 +84,15 @@ class Probe:
         """
         task_id = _made_up_id()
         new, stale, *group = (
-            record_of(_made_up(self._store.scope["queue_id"], *task), **self._store.scope)
+            record_of(_made_up(self.store.scope["queue_id"], *task), **self.store.scope)
             for task in ((task_id, 2), (task_id, 1), (_made_up_id(), 1), (_made_up_id(), 1))
         )
 
         async def work(transaction: Transaction) -> None:
-            await self._store.write([new], None, transaction, compare=False)
-            await self._store.write([stale], None, transaction, compare=True)
-            await self._store.write(group, None, transaction, compare=False)
-            await transaction.fetch_last(sql.SELECT_MANY, {**self._store.scope, "event_ids": [new.event_id]})
+            await self.store.write([new], None, transaction, compare=False)
+            await self.store.write([stale], None, transaction, compare=True)
+            await self.store.write(group, None, transaction, compare=False)
+            await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
             await self.lane.read(work, budget_s=budget_s)
@@ -125,9 +125,9 @@ class Probe:
 
     async def _row_for_proof(self, transaction: Transaction) -> dict[str, str]:
         """Avoid the row of another receiver whose COMMIT hangs. If that happens to many, wait for one of them."""
-        rows = await transaction.fetch(sql.SELECT_ANY_RECORDED, {**self._store.scope, "most": PROOF_ROWS})
+        rows = await transaction.fetch(sql.SELECT_ANY_RECORDED, {**self.store.scope, "most": PROOF_ROWS})
         for number, (event_id,) in enumerate(rows, 1):
-            identity = {**self._store.scope, "event_id": event_id}
+            identity = {**self.store.scope, "event_id": event_id}
             if number == PROOF_ROWS or await transaction.fetch(sql.LOCK_IF_FREE, identity):
                 return identity
         raise _NoFreeRow
@@ -138,8 +138,8 @@ class Probe:
         Raises NotCommitted. Safe to cancel.
         """
         rows = await self.lane.read(lambda tx: tx.fetch(sql.SELECT_SCOPES), budget_s=budget_s)
-        names = {name for name, queue_id in rows if queue_id == self._store.scope["queue_id"]}
-        return [] if self._store.scope["consumer_name"] in names else sorted(names)
+        names = {name for name, queue_id in rows if queue_id == self.store.scope["queue_id"]}
+        return [] if self.store.scope["consumer_name"] in names else sorted(names)
 
 
 def _made_up_id() -> str:

@@ -106,7 +106,11 @@ _APPLICATION_CHOOSES: Final = (
 )
 """They change what an expression means, but not whether a transaction is whole."""
 
-READ_APPLICATION: Final = "SELECT @@GLOBAL.sql_mode, @@SESSION.max_allowed_packet, DATABASE(), VERSION()"
+SERVER_ID: Final = "CONCAT_WS('/', @@server_uuid, @@port)"
+"""With the port, because servers that were copied from one data directory share their UUID."""
+READ_APPLICATION: Final = f"SELECT @@GLOBAL.sql_mode, @@SESSION.max_allowed_packet, DATABASE(), VERSION(), {SERVER_ID}"
+SERVER_ZONE: Final = "DEFAULT"
+"""As `time_zone` in a DSN, the zone that the server gives to new sessions."""
 
 
 class Application(NamedTuple):
@@ -116,6 +120,7 @@ class Application(NamedTuple):
     max_allowed_packet: int
     database: str | None
     version: str
+    server_id: str
 
     @property
     def doubles_quotes(self) -> bool:
@@ -128,7 +133,7 @@ class Application(NamedTuple):
             "sql_mode": literal(self.sql_mode),
             # This also chooses the default collation, as the SET NAMES of a driver does.
             "character_set_connection": "'utf8mb4'",
-            "time_zone": literal(time_zone or "+00:00"),
+            "time_zone": time_zone if time_zone == SERVER_ZONE else literal(time_zone or "+00:00"),
             **dict.fromkeys(_APPLICATION_CHOOSES, "DEFAULT"),
         }
         return "SET " + ", ".join(f"SESSION {name} = {value}" for name, value in chosen.items())

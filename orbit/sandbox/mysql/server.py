@@ -132,8 +132,11 @@ class MySQLServer:
         self._accounts[name] = []
         return Database(name, self.admin.with_database(name))
 
-    def create_account(self, database: Database, privileges: Sequence[str]) -> DSN:
-        """Create an account with exactly these privileges on this database and nothing else."""
+    def create_account(self, database: Database, privileges: Sequence[str], *, for_tests: bool = False) -> DSN:
+        """Create an account with exactly these privileges on this database and nothing else.
+
+        With `for_tests`, it also has them on the database `test_` + its name, which Django's test runner creates.
+        """
         for privilege in privileges:
             if _PRIVILEGE.fullmatch(privilege) is None:
                 raise ValueError(f"{privilege!r} is not a privilege")
@@ -142,7 +145,8 @@ class MySQLServer:
             # PyMySQL inserts both values into the text, quoted as SQL strings.
             cursor.execute("CREATE USER %s@'%%' IDENTIFIED BY %s", (user, password))
             self._accounts[database.name].append(user)
-            cursor.execute(f"GRANT {', '.join(privileges)} ON `{database.name}`.* TO %s@'%%'", (user,))
+            for name in (database.name, f"test_{database.name}")[: 1 + for_tests]:
+                cursor.execute(f"GRANT {', '.join(privileges)} ON `{name}`.* TO %s@'%%'", (user,))
         return database.admin.with_account(user, password)
 
     def drop_database(self, database: Database) -> None:
@@ -172,6 +176,7 @@ class MySQLServer:
                 with suppress(pymysql.OperationalError):  # it has ended meanwhile
                     cursor.execute("KILL CONNECTION %s", (connection_id,))
             cursor.execute(f"DROP DATABASE IF EXISTS `{name}`")
+            cursor.execute(f"DROP DATABASE IF EXISTS `test_{name}`")
         del self._accounts[name]
 
     def __enter__(self) -> Self:

@@ -13,6 +13,7 @@ from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
 from receiver.inbox.look import Look, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
+from receiver.observe.mistakes import Recorded, recorded
 from receiver.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class Stored(NamedTuple):
     oldest: datetime | None
     day: Day | None
     refused: list[Entry] | None
+    mistakes: list[Recorded]
 
 
 class Day(NamedTuple):
@@ -106,14 +108,15 @@ class Facts:
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
+        mistakes = await recorded(self._lanes, self.settings)
         try:
             if tables.searchable:
                 events = await self.look.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.look.times()
-                return Stored(tables, events, oldest, None, refused)
+                return Stored(tables, events, oldest, None, refused, mistakes)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused)
+        return Stored(tables, None, None, None, refused, mistakes)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

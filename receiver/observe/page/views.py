@@ -96,6 +96,7 @@ class Pages:
             missing=facts.monitor.loss.missing,
             doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
+            mistakes=() if known is None else known.mistakes,
         )
         return self._content(
             "overview.html",

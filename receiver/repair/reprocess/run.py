@@ -19,7 +19,6 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.handler.call import call_handler
 from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows
 from receiver.inbox.body import Body, body_of
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
-    from receiver.handler.call import OnResult
+    from receiver.handler.call import Handler
     from receiver.repair.reprocess.index import Index
 
 T = TypeVar("T")
@@ -83,12 +82,12 @@ class Run:
     They raise RepairRefused, HandlerFailed and DatabaseError, and are safe to cancel.
     """
 
-    def __init__(self, lane: Lane, index: Index, scope: dict[str, str], name: str, handler: OnResult) -> None:
+    def __init__(self, lane: Lane, index: Index, scope: dict[str, str], name: str, handler: Handler) -> None:
         self._lane = lane
         self._index = index
         self._scope = scope
         self._name = f"reprocess:{name}"
-        self._call = partial(call_handler, handler)
+        self._handler = handler
         self._subjects = 16
         self._since: datetime | None = None
 
@@ -115,7 +114,7 @@ class Run:
         """Commit the next subjects."""
 
         async def attempt() -> Position:
-            calls = Calls(self._call, asyncio.get_running_loop().time() + BUDGET_S)
+            calls = Calls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
             return await calls.run(self._lane, partial(self._advance, calls))
 
         return await self._again(attempt)
@@ -134,7 +133,7 @@ class Run:
             gone = len(event_ids) - len(history)
             events = [] if gone else [one for one in _to_call(history) if not self._index.continued_elsewhere(one)]
             for event in events:
-                await calls.call(tx, event)
+                await calls.call(tx, [event])  # also a batch function, because the order matters
             called += events
             pruned = gone + sum(one.pruned for one in history)
             position.processed += len(events)

@@ -1,9 +1,8 @@
 """The checker of `make chaos` finds the rows that a handler has lost or doubled in a real database."""
 
 import asyncio
-from functools import partial
 
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.store import Store
 from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations
@@ -23,7 +22,7 @@ async def test_a_missing_a_doubled_and_a_stray_row_are_each_found(receiver, plat
             )
 
     await asyncio.to_thread(shop.create_tables, receiver.dsns.admin)
-    store = Store(receiver.lane(), consumer_name=look.NAME, queue_id=QUEUE, on_result=partial(call_handler, careless))
+    store = Store(receiver.lane(), consumer_name=look.NAME, queue_id=QUEUE, on_result=Handler(careless))
     for event in (right, missing, doubled):
         await store.apply(event)
 

@@ -36,6 +36,7 @@ HEALTHY: Final[dict[str, str | None]] = {
     'receiver_events_total{outcome="invalid"}': "3x60 0x60",
     "receiver_last_attempts_total": "1x60 0x60",
     "receiver_missing_events": "0x120",
+    "receiver_handler_mistakes_total": "0x120",
     # A handler fails once, and the next attempt stores the event.
     'receiver_events_total{outcome="handler_failed"}': "0x19 1x100",
     "receiver_quarantined_events": "0x19 1 0x99",
@@ -130,6 +131,12 @@ FAILURES: Final = (
         {"receiver_quarantined_events": "0x30 3x60"},
         61,
         "Refused events wait for a person: 3.",
+    ),
+    Failure(
+        "ReceiverHandlerMistake",
+        {"receiver_handler_mistakes_total": "0x30 1x60"},
+        31,
+        "Your handler writes outside its transaction, so rows can be doubled or lost.",
     ),
     Failure(
         "ReceiverGivesUpEvents",

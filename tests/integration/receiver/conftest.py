@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.receiver.commands import Commands, commands
+from tests.support.receiver.notes import lane  # noqa: F401 - a fixture
 from tests.support.receiver.process import receiver_variables, subscribe
 
 if TYPE_CHECKING:

@@ -140,7 +140,7 @@ async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench
         ),
         ("asyncio:wait", "must take two arguments"),
         ("tests.support.receiver.business:NUMBER", "is not a function"),
-        ("tests.support.receiver.business:ordinary", "must be an `async def` function"),
+        ("tests.support.receiver.business:generator", "must not have `yield`"),
     ],
 )
 def test_a_name_that_is_no_handler_is_a_wrong_setting(name: str, reason: str) -> None:

@@ -4,7 +4,6 @@ import itertools
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
-from functools import partial
 from http import HTTPMethod, HTTPStatus
 from uuid import UUID
 
@@ -14,7 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import registry
 
 from orbit.sandbox import mysql_server
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.store import Store
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.generated import MOMENTS, TEXTS, Application
@@ -69,7 +68,7 @@ async def compare(receiver):
             await session.flush()
 
     async def in_handler(work):
-        store = Store(receiver.lane(dsn), consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, work))
+        store = Store(receiver.lane(dsn), consumer_name=NAME, queue_id=QUEUE, on_result=Handler(work))
         assert (await store.apply(an_event(1), budget_s=60)).applied
 
     async def observe(side, program, seed):

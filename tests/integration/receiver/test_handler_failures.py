@@ -4,7 +4,6 @@ import asyncio
 import random
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from itertools import cycle, takewhile
 
 import pytest
@@ -14,7 +13,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient
 from receiver import Receiver
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.settings import load_consume
@@ -126,7 +125,7 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn, ran):
 async def store_with(dsn, handler):
     lanes = LanePool(dsn, 4, name="test")
     async with lanes:
-        yield Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
+        yield Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
 
 
 async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(shop):

@@ -5,51 +5,20 @@ import pickle
 import sys
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
-from functools import partial
 
 import pytest
-from sqlalchemy import MetaData, String, Table, insert, select, text
+from sqlalchemy import MetaData, Table, select, text
 from sqlalchemy.exc import IntegrityError, ProgrammingError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
-from sqlalchemy.orm import DeclarativeBase, mapped_column
 from sqlalchemy.schema import CreateTable
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
 from receiver.setup.startup import DatabaseRefused, other_time_zone
-from tests.support.receiver.bench import NAME
-from tests.support.wire.events import QUEUE, an_event, an_id
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Note(Base):
-    __tablename__ = "notes"
-    name = mapped_column(String(64), primary_key=True)
-
-
-def add(name):
-    return insert(Note).values(name=name)
-
-
-@pytest.fixture
-async def lane(receiver):
-    await receiver.sql("CREATE TABLE notes (name VARCHAR(64) PRIMARY KEY)")
-    return receiver.lane(receiver.dsns.admin)
-
-
-async def apply(lane, handler, number=1, **members):
-    store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler))
-    return await store.apply(an_event(number, task_id=an_id(number, kind="c"), **members))
-
-
-async def notes(receiver):
-    return {row["name"] for row in await receiver.sql("SELECT name FROM notes")}
+from tests.support.receiver.notes import Base, Note, add, apply, notes
+from tests.support.wire.events import an_event
 
 
 async def failed_flush(tx):
@@ -232,8 +201,8 @@ async def test_nothing_of_one_event_reaches_another(receiver, lane):
     for second in (lambda tx, _: tx.execute("ROLLBACK TO early"), lambda *_: kept[-1].execute(add("late"))):
 
         async def both(transaction, second=second):
-            await call_handler(first, transaction, an_event(1))
-            await call_handler(second, transaction, an_event(2))
+            await Handler(first).call(transaction, [an_event(1)])
+            await Handler(second).call(transaction, [an_event(2)])
 
         with pytest.raises(HandlerFailed, match="NotAllowed"):
             await lane.run(both, budget_s=30)

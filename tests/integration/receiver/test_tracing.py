@@ -13,7 +13,7 @@ import pytest
 from orbit import tracing
 from orbit.protocol.json.values import new_id
 from orbit.sdk import Credentials, OrbitClient, Secret, WorkerFailure
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from tests.support.database.admin import named_rows
 from tests.support.platform.clients import task
 from tests.support.platform.spans import Spans, recording, span_id
@@ -181,7 +181,7 @@ async def test_the_receivers_handler_runs_in_its_events_span_although_events_sha
         for event in events:
             stack.enter_context(tracing.storage(event, table="inbox", consumer_name="view"))
         for event in events:
-            await receiver.lane().read(lambda tx, event=event: call_handler(on_result, tx, event), budget_s=30)
+            await receiver.lane().read(lambda tx, event=event: Handler(on_result).call(tx, [event]), budget_s=30)
     parents = {span["name"]: span["parent_id"] for span in spans.ended()}
     stored = {span["attributes"]["messaging.message.id"]: span_id(span) for span in spans.ended()[2:]}
     assert [parents[f"own {event.event_id}"] for event in events] == [stored[event.event_id] for event in events]

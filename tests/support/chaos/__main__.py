@@ -1,4 +1,4 @@
-"""`make chaos SEED=n SECONDS=s ONLY=text`: print what happened, and end with 1 if anything was wrong."""
+"""`make chaos SEED=n SECONDS=s ONLY=text HANDLER=kind`: print what happened, and end with 1 if anything was wrong."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ from pathlib import Path
 import click
 
 from tests.support.chaos.run import chaos
+from tests.support.chaos.shop import HANDLERS
 
 
 @click.command()
 @click.option("--seed", type=int, required=True)
 @click.option("--seconds", type=float, required=True)
 @click.option("--only", default="", help="Only cause faults whose names have this text.")
-def main(seed: int, seconds: float, only: str) -> None:
+@click.option("--handler", type=click.Choice(list(HANDLERS)), default="orm")
+def main(seed: int, seconds: float, only: str, handler: str) -> None:
     """Run the platform and the receivers with the faults of this seed."""
     # The workers in this process log every fault.
     logging.getLogger("orbit").addHandler(logging.NullHandler())
@@ -28,7 +30,7 @@ def main(seed: int, seconds: float, only: str) -> None:
     def say(text: str) -> None:
         print(f"{time.monotonic() - begun:6.1f} s  {text}", flush=True)
 
-    run = asyncio.run(chaos(seed, seconds, folder, say, only=only))
+    run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler))
     say("everything has come to rest")
     for name, said in run.violations.items():
         print(f"VIOLATED {name}:", *said[:20], sep="\n  ")

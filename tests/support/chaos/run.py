@@ -85,7 +85,14 @@ class Run:
 
 
 async def chaos(
-    seed: int, seconds: float, folder: Path, say: Callable[[str], None], *, only: str = "", least_tasks: int = 0
+    seed: int,
+    seconds: float,
+    folder: Path,
+    say: Callable[[str], None],
+    *,
+    only: str = "",
+    least_tasks: int = 0,
+    handler: str = "orm",
 ) -> Run:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
     run = Run(plan(seed, seconds, [name for name in CATALOGUE if only in name]), say, least_tasks)
@@ -93,7 +100,7 @@ async def chaos(
     for one in run.planned:
         say(f"  {one}")
     try:
-        await _everything(run, Handlers(random.Random(seed)), folder)
+        await _everything(run, Handlers(random.Random(seed)), World(folder, handler))
     except (UnfiredFault, UnrecognisedTraffic) as error:
         # The proxies say this at their end.
         if run.history is None:
@@ -102,9 +109,9 @@ async def chaos(
     return run
 
 
-async def _everything(run: Run, handlers: Handlers, folder: Path) -> None:
+async def _everything(run: Run, handlers: Handlers, world: World) -> None:
     async with AsyncExitStack() as stack:
-        world = await stack.enter_async_context(World(folder))
+        await stack.enter_async_context(world)
         direct = [
             await stack.enter_async_context(OrbitClient(node.base_url, world.credentials)) for node in world.nodes
         ]

@@ -1,4 +1,4 @@
-"""The application of a run: two tables, and a handler that writes them with the ORM."""
+"""The application of a run: two tables, and handlers that write them."""
 
 from sqlalchemy import CHAR, ForeignKey, String
 from sqlalchemy.dialects import mysql
@@ -6,6 +6,14 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 from sqlalchemy.schema import CreateTable
 
 from orbit.sandbox.mysql.server import admin_cursor
+from receiver import Router
+
+HANDLERS = {
+    "orm": {"RECEIVER_HANDLER": f"{__name__}:on_result"},
+    "batch": {"RECEIVER_HANDLER": f"{__name__}:batches"},
+    "django": {"DJANGO_SETTINGS_MODULE": "tests.support.django_site.settings"},
+}
+"""The receivers' variables for each kind of handler."""
 
 
 class Base(DeclarativeBase):
@@ -44,3 +52,16 @@ async def on_result(transaction, event):
     order.state = event.state
     order.results += 1
     session.add(Booking(event_id=event.event_id, order=order))
+
+
+batches = Router()
+
+
+@batches.on("*", batch=True)
+async def on_results(transaction, events):
+    """The same with two statements for all events."""
+    rows = [{"task_id": one.task_id, "state": one.state, "event_id": one.event_id} for one in events]
+    order = mysql.insert(Order).values(results=1)
+    order = order.on_duplicate_key_update(state=order.inserted.state, results=Order.results + 1)
+    await transaction.execute(order, [{name: row[name] for name in ("task_id", "state")} for row in rows])
+    await transaction.execute("INSERT INTO bookings (event_id, task_id) VALUES (:event_id, :task_id)", rows)

@@ -113,7 +113,8 @@ class Member:
 class World:
     """An asynchronous context manager. The end of the context ends every process."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, handler: str = "orm") -> None:
+        self._handler = handler
         self._folder = folder
         self._stack = AsyncExitStack()
         self.nodes: list[NodeProcess] = []
@@ -179,9 +180,7 @@ class World:
                 dsn=await self._through("receiver", accounts.run),
                 subscription_id=self.subscription_id,
             )
-            member = Member(
-                {**variables, "RECEIVER_HANDLER": f"{shop.__name__}:on_result", "RECEIVER_AUTO_REPLAY": "1"}
-            )
+            member = Member({**variables, **shop.HANDLERS[self._handler], "RECEIVER_AUTO_REPLAY": "1"})
             self.members.append(member)
             running = asyncio.create_task(member.run(), name=f"receiver-{number}")
             self._stack.push_async_callback(_end, running)

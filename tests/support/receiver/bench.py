@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -14,7 +13,7 @@ from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.runtime import lease_clock
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.setup.install import init
@@ -83,7 +82,7 @@ class Bench:
         """A new queue with its store and its own connections."""
         lanes = LanePool(dsn or self.dsns.run, 4, times, name="test")
         self._stack.push_async_callback(lanes.close)
-        on_result = None if handler is None else partial(call_handler, handler)
+        on_result = None if handler is None else Handler(handler)
         queue = Queue(Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=on_result), lanes.size, **options)
         self._stack.push_async_exit(queue)
         return queue

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
+
+from receiver.settings import load_dsn
+from tests.support.receiver.library import engine_of
 
 if TYPE_CHECKING:
     from orbit.sdk import Event
@@ -20,8 +24,15 @@ async def on_result(transaction: Transaction, event: Event) -> None:
     )
 
 
-def ordinary(transaction: Transaction, event: Event) -> None:
-    """Not a handler, because it is not async."""
+def generator(transaction: Transaction, event: Event):
+    """Not a handler, because a call runs nothing of it."""
+    yield
 
 
 NUMBER = 1
+
+
+def on_own_connection(_transaction, event):
+    """The mistake of using the application's engine."""
+    with engine_of(load_dsn(os.environ)).begin() as connection:
+        connection.exec_driver_sql("INSERT INTO orders (task_id, state) VALUES (%s, %s)", (event.task_id, event.state))

@@ -2,11 +2,10 @@
 
 import asyncio
 import signal
-from functools import partial
 
 import pytest
 
-from receiver.handler.call import call_handler
+from receiver.handler.call import Handler
 from receiver.inbox.body import without_result
 from receiver.inbox.store import Store
 from receiver.testing import make_event
@@ -28,7 +27,7 @@ async def store(receiver):
 
     async def store(result, handler=buggy, **members):
         event = make_event(result, queue_id=QUEUE, **members)
-        await Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=partial(call_handler, handler)).apply(event)
+        await Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler)).apply(event)
         return event
 
     return store

@@ -1,0 +1,133 @@
+"""The receiver's settings from Django's. Django is only imported if the process already uses it."""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, urlencode
+
+from orbit.mysql.connection.session import SERVER_ZONE
+from orbit.mysql.dsn import DSN
+from orbit.runtime.settings import Environment, SettingsError
+from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.handler.call import VARIABLE, load_handler
+from receiver.settings import DSN_VARIABLE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+APP: Final = "receiver.django"
+MODULE_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
+ALIAS_SETTING: Final = "RECEIVER_DATABASE"
+
+_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
+_TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
+
+
+def alias() -> str:
+    """Return the name in DATABASES of the database that has the receiver's tables."""
+    return str(getattr(_settings(), ALIAS_SETTING, "default"))
+
+
+def from_django(variables: Mapping[str, str]) -> dict[str, str]:
+    """For a command: set Django up if its settings have the app, and return what `from_running_django` returns."""
+    if variables.get(MODULE_VARIABLE) and not _is_running():
+        # The handler first, as without the app: its module may prepare the environment, and set Django up itself.
+        with suppress(SettingsError):
+            load_handler(variables.get(VARIABLE, ""))
+        if (folder := str(Path.cwd())) not in sys.path:
+            sys.path.insert(0, folder)
+        ours = False
+        try:
+            if ours := any(one.startswith(APP) for one in _settings().INSTALLED_APPS):
+                import_module("django").setup()
+        except Exception as error:  # noqa: BLE001 - the project's modules can do anything
+            if ours or Environment(variables).optional_secret(DSN_VARIABLE) is None:
+                problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
+                raise SettingsError(MODULE_VARIABLE, problem) from None
+    return from_running_django(variables)
+
+
+def from_running_django(variables: Mapping[str, str], dsn: object = None) -> dict[str, str]:
+    """Return the variables that are not set, and for which Django has settings. Raises SettingsError and InvalidDSN.
+
+    `dsn` is that of a caller who does not use the variable.
+    """
+    if not _is_running():
+        return {}
+    settings, database = _settings(), _database()
+    found = {
+        name: str(int(value) if isinstance(value, bool) else value)
+        for name in dir(settings)
+        if name.startswith(("RECEIVER_", "ORBIT_"))
+        and not variables.get(name)
+        and (value := getattr(settings, name)) is not None
+    }
+    given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
+    if given is None:
+        return found | {DSN_VARIABLE: dsn_of(database)}
+    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != database["NAME"]:
+        raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{alias()!r}] of Django; unset it")
+    return found
+
+
+def dsn_of(database: Mapping[str, Any]) -> str:
+    """Return the DSN for an entry of DATABASES. Raises SettingsError. No I/O."""
+    options = database.get("OPTIONS", {})
+    if "read_default_file" in options:
+        raise SettingsError(DSN_VARIABLE, "must be in Django's settings, because the receiver reads no option file")
+    user, password, name = (
+        quote(str(options.get(option) or database.get(setting) or ""), safe="")
+        for option, setting in (("user", "USER"), ("password", "PASSWORD"), ("database", "NAME"))
+    )
+    host = options.get("unix_socket") or options.get("host") or database.get("HOST") or "localhost"
+    port = options.get("port") or database.get("PORT") or 3306
+    address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    # Django does not set a zone for MySQL, so its NOW() is in that of the server.
+    zone = _ZONE.search(options.get("init_command", ""))
+    query = {"time_zone": zone[1] if zone else SERVER_ZONE} | {one: options[one] for one in _TLS if options.get(one)}
+    if ssl := options.get("ssl"):
+        files = {f"ssl_{one}": ssl[one] for one in ("ca", "cert", "key") if isinstance(ssl, dict) and ssl.get(one)}
+        query = files | query
+        if not query.keys() & {"ssl_mode", "ssl_verify_cert", "ssl_verify_identity"}:
+            query["ssl_mode"] = "VERIFY_CA" if "ssl_ca" in query else "REQUIRED"
+    return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
+
+
+def dsn_of_tests() -> str:
+    """Return the DSN of Django's test database. Raises TypeError without one, and RuntimeError in a TestCase."""
+    database = _database() if _is_running() else None
+    if database is None or not database["NAME"].startswith(database["TEST"]["NAME"] or "test_"):
+        raise TypeError(f"dsn is needed, except in a test of Django with {APP} in INSTALLED_APPS")
+    if import_module("django.db").connections[alias()].in_atomic_block:
+        raise RuntimeError(
+            "the handler has a connection of its own, which cannot see this test's rows: use TransactionTestCase"
+            " instead of TestCase, or django_db(transaction=True)"
+        )
+    return dsn_of(database)
+
+
+async def dsn_of_async_tests() -> str:
+    """Call `dsn_of_tests` in the thread that has the test's connection. Safe to cancel."""
+    return str(await import_module("asgiref.sync").sync_to_async(dsn_of_tests)()) if _is_running() else dsn_of_tests()
+
+
+def _is_running() -> bool:
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return apps is not None and apps.ready and apps.is_installed(APP)
+
+
+def _settings() -> Any:
+    return import_module("django.conf").settings
+
+
+def _database() -> Mapping[str, Any]:
+    connections = import_module("django.db").connections
+    if alias() not in connections.settings or connections[alias()].vendor != "mysql":
+        raise SettingsError(f"DATABASES[{alias()!r}]", f"must be a MySQL database; {ALIAS_SETTING} chooses another one")
+    database: Mapping[str, Any] = connections.settings[alias()]
+    return database

@@ -1,0 +1,31 @@
+"""`manage.py receiver`: the command `receiver`, on the database of Django's settings."""
+
+import os
+import sys
+from argparse import ArgumentParser
+from typing import NoReturn
+
+from django.core.management import BaseCommand, CommandError
+
+from orbit import launch
+from receiver.settings import DSN_VARIABLE
+
+
+class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
+    """Passes its arguments on, and becomes that command's process."""
+
+    help = "Write Orbit's task results into this project's database, each exactly once."
+
+    def run_from_argv(self, argv: list[str]) -> NoReturn:
+        """Run the command, without the options that manage.py has already used."""
+        used = ArgumentParser(add_help=False, allow_abbrev=False)
+        used.add_argument("--settings")
+        used.add_argument("--pythonpath")
+        sys.argv = [f"{argv[0]} receiver", *used.parse_known_args(argv[2:])[1]]
+        for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE"):
+            os.environ.pop(name, None)
+        launch.receiver()
+
+    def create_parser(self, *_: object, **__: object) -> NoReturn:
+        """Refuse `call_command`, because the command takes over the signals and ends the process."""
+        raise CommandError("run `manage.py receiver --help`; inside a program, use receiver.Receiver")

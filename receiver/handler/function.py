@@ -1,0 +1,101 @@
+"""A user's function: whether it can be a handler, and whether it runs on the event loop or in a thread."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from sqlalchemy.util import greenlet_spawn
+
+from orbit.sdk.usercode import functions
+from receiver.handler.threads import in_thread
+from receiver.handler.transaction import SyncTransaction, Transaction
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.handler.transaction import Call
+
+OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
+"""The type of a handler."""
+
+
+class NeedsThread(Exception):
+    """The function has turned out to be a plain one, and has sent nothing. Make a new call `in_a_thread`."""
+
+
+def unsuitable(found: object) -> str:
+    """Return why this cannot be a handler, or an empty text."""
+    if not callable(found):
+        return "is not a function"
+    if functions.yields(found):
+        return "must not have `yield`, because a call would run nothing of it"
+    try:
+        inspect.signature(found, follow_wrapped=False).bind(None, None)
+    except TypeError:
+        return "must take two arguments: the transaction and the event"
+    except ValueError:
+        pass  # a compiled function may have no signature
+    return ""
+
+
+def is_plain(function: Callable[..., Any]) -> bool | None:
+    """Whether a function does its work before it returns. None if it returns something, which may be a coroutine."""
+    if inspect.iscoroutinefunction(inner := functions.called(function)):
+        return False
+    if functions.returns_nothing(function):
+        return True
+    return is_plain(inner.__wrapped__) if hasattr(inner, "__wrapped__") else None
+
+
+class Function:
+    """Runs a function. If its code does not tell whether it is plain, `plain` does, or else its first call.
+
+    That call is made on the event loop. Wrappers such as `lambda tx, event: gather(...)` need it, and a plain function
+    cannot send a statement there.
+    """
+
+    def __init__(self, function: Callable[..., Any], *, batch: bool = False, plain: bool | None = None) -> None:
+        self._function = function
+        self._plain = plain if (known := is_plain(function)) is None else known
+        self.batch = batch
+
+    @property
+    def line(self) -> str | None:
+        """Where the function is defined."""
+        code = getattr(inspect.unwrap(functions.called(self._function)), "__code__", None)
+        return None if code is None else f"{code.co_filename}:{code.co_firstlineno}"
+
+    async def run(self, call: Call, events: list[Event], *, in_a_thread: bool = False) -> None:
+        """Call it, await what it returns, and flush its session. Raises what it raises. Safe to cancel."""
+        argument = events if self.batch else events[0]
+        if self._plain or in_a_thread:
+            result = await in_thread(partial(self._run_plain, call, argument))
+            self._plain = self._plain or not functions.is_awaitable(result)
+        elif self._plain is None:
+            result = self._try_on_loop(call, argument)
+        else:
+            result = self._function(call.transaction, argument)
+        # An async function that returns a coroutine has forgotten its `await`.
+        while functions.is_awaitable(result) and not functions.was_awaited(result):
+            result = await result
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            call.dbapi.refuse("the handler returned a generator, which nobody runs")
+        if call.must_flush:
+            await greenlet_spawn(call.flush)
+
+    def _run_plain(self, call: Call, argument: object) -> object:
+        result = self._function(SyncTransaction(call), argument)
+        call.flush()
+        return result
+
+    def _try_on_loop(self, call: Call, argument: object) -> object:
+        try:
+            result = self._function(call.transaction, argument)
+        except Exception:  # noqa: BLE001 - if the loop is not the reason, it is raised again in the thread
+            result = None
+        if not functions.is_awaitable(result):
+            raise NeedsThread
+        self._plain = False
+        return result

@@ -1,0 +1,79 @@
+"""What is wrong with a handler although its event is stored: rows that do not commit together with the event."""
+
+from __future__ import annotations
+
+import asyncio
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.runtime.logs import get_logger
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+
+ACCEPT_VARIABLE: Final = "RECEIVER_ACCEPT_OUTSIDE_WRITES"
+
+_log: Final = get_logger(__name__)
+
+
+class Kind(StrEnum):
+    """The values are stored in `receiver_state`."""
+
+    OUTSIDE_WRITE = "outside_write"
+    LATE_WRITE = "late_write"
+
+
+class Mistake(NamedTuple):
+    """`line` is in the user's code."""
+
+    kind: Kind
+    line: str
+
+    @property
+    def title(self) -> str:
+        """What has happened, and where."""
+        if self.kind is Kind.OUTSIDE_WRITE:
+            return f"Your handler writes through another connection at {self.line}"
+        return f"Your handler used its transaction after it had returned, at {self.line}"
+
+    @property
+    def advice(self) -> str:
+        """What this means for the user's rows, and what to do."""
+        if self.kind is Kind.OUTSIDE_WRITE:
+            return (
+                "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
+                f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.'
+            )
+        return "The result is stored without this write. Await every task, and join every thread, before you return."
+
+
+class Mistakes:
+    """The mistakes of one process. There are at most as many as the handler has lines."""
+
+    def __init__(self, *, accept_outside_writes: bool = False) -> None:
+        self.accept_outside_writes = accept_outside_writes
+        self.count = 0
+        self._logged: set[Mistake] = set()
+        self._new: dict[Mistake, str] = {}
+        self._wake: asyncio.Event | None = None
+
+    def note(self, mistake: Mistake, event: Event) -> None:
+        """Count a mistake, and log it the first time. Call it on the event loop."""
+        self.count += 1
+        self._new[mistake] = event.event_id
+        if mistake not in self._logged:
+            self._logged.add(mistake)
+            _log.error("handler mistake", reason=mistake.title, todo=mistake.advice, event_id=event.event_id)
+        if self._wake is not None:
+            self._wake.set()
+
+    def take(self) -> dict[Mistake, str]:
+        """Return those that were made since the last call, each with the id of its last event."""
+        new, self._new = self._new, {}
+        return new
+
+    async def wait(self) -> None:
+        """Wait until there is something to take. For one task. Safe to cancel."""
+        while not self._new:
+            self._wake = asyncio.Event()
+            await self._wake.wait()

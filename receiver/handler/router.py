@@ -1,0 +1,110 @@
+"""A function for each type of task and each state."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
+from receiver.handler.function import Function, unsuitable
+from receiver.handler.transaction import call_of
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.handler.transaction import SyncTransaction, Transaction
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+OTHERS: Final = "*"
+STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
+
+
+class NoRoute(LookupError):
+    """The router has neither a function for the type of a task, nor ignores it."""
+
+    def __str__(self) -> str:
+        return "the router has no function for this type of task: add one with on(), or ignore() the type"
+
+
+class Router:
+    """A handler that passes each result to the function for its type of task: the name under which it was submitted.
+
+        results = Router()
+
+        @results.on("shop.charge", state="SUCCEEDED")
+        def paid(transaction, event): ...
+
+    A result of an unknown type fails, so that it waits in Orbit until the function is there. A write to the receiver's
+    database through another connection fails too.
+    """
+
+    def __init__(self) -> None:
+        self._routes: dict[str, dict[str, Function | None]] = {}
+        caller = sys._getframe(1)  # noqa: SLF001 - the documented way
+        self._line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+
+    def on(self, *types: str, state: str | Iterable[str] | None = None, batch: bool = False) -> Callable[[F], F]:
+        """Return a decorator for the function of these types. The type "*" stands for all that have no function.
+
+        With `state`, it only gets those results. Others of its type are stored without a call, unless they have a
+        function of their own. With `batch`, it gets a list of events. Raises TypeError and ValueError.
+        """
+        _check_types(types)
+        states = STATES if state is None else [state] if isinstance(state, str) else list(state)
+        if not states or not set(states) <= set(STATES):
+            raise ValueError(f"state: must be one or more of {', '.join(STATES)}")
+
+        def add(function: F) -> F:
+            if problem := unsuitable(function):
+                raise TypeError(f"the function for {', '.join(types)} {problem}")
+            self._add(types, states, Function(function, batch=batch, plain=True))
+            return function
+
+        return add
+
+    def ignore(self, *types: str) -> None:
+        """Store the results of these types without a call. "*" stands for all types that have no function."""
+        _check_types(types)
+        self._add(types, STATES, None)
+
+    async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
+        """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
+        call = call_of(transaction)
+        call.strict = True
+        if (function := route(self, event)) is not None:
+            await function.run(call, [event])
+
+    def _add(self, types: Iterable[str], states: Iterable[str], function: Function | None) -> None:
+        wanted = [(name, state) for name in types for state in states]
+        for name, state in wanted:
+            if state in self._routes.get(name, {}):
+                # Calling both would double the rows if a module is imported twice. Choosing one would hide the other.
+                raise ValueError(f"{name} in the state {state} already has a function, or is ignored")
+        for name, state in wanted:
+            self._routes.setdefault(name, {})[state] = function
+
+
+def route(router: Router, event: Event) -> Function | None:
+    """Return the function for an event, or None if it needs no call. Raises NoRoute."""
+    routes = router._routes  # noqa: SLF001 - hidden from users only
+    by_state = routes.get(event.handler or OTHERS, routes.get(OTHERS))
+    if by_state is None:
+        raise NoRoute
+    return by_state.get(event.state)
+
+
+def has_batches(handler: object) -> bool:
+    """Whether this is a router with a batch function."""
+    routes = handler._routes.values() if isinstance(handler, Router) else ()  # noqa: SLF001 - hidden from users only
+    return any(function is not None and function.batch for by_state in routes for function in by_state.values())
+
+
+def line_of_router(router: Router) -> str:
+    """Return where a router was made."""
+    return router._line  # noqa: SLF001 - hidden from users only
+
+
+def _check_types(types: tuple[object, ...]) -> None:
+    if not types or not all(isinstance(name, str) and name for name in types):
+        raise TypeError('name one or more types of task, as in @results.on("shop.charge")')

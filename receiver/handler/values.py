@@ -1,0 +1,72 @@
+"""How the values of a handler are written into its statements. No I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence, Set, ValuesView
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+from pymysql import converters
+from sqlalchemy import TextClause, text
+from sqlalchemy.types import NullType
+
+from receiver.handler.guard import NotAllowed
+
+if TYPE_CHECKING:
+    from sqlalchemy import Executable
+
+NOTHING: Final = "SELECT NULL FROM DUAL WHERE FALSE"
+"""MySQL has no empty list. With this, IN is false and NOT IN is true."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """Values that are written with commas between them, for `IN (:ids)`."""
+
+    values: Sequence[object]
+
+
+@lru_cache(maxsize=256)
+def text_clause(statement: str) -> TextClause:
+    """Return SQLAlchemy's `text`, which is slow to make."""
+    return text(statement)
+
+
+def bound(statement: str | Executable, name: str, value: object) -> object:
+    """Apply two rules of `execute` that SQLAlchemy lacks: a list fills `IN (:ids)`, and a string's times are UTC."""
+    if isinstance(statement, str) and isinstance(value, datetime) and value.tzinfo is not None:
+        return value.astimezone(UTC)
+    if isinstance(value, str | int):
+        return value
+    # The driver would write the `str` of a generator or of `dict.keys()`, which matches nothing.
+    if isinstance(value, list | tuple | range | Set | ValuesView | Iterator) and _takes_list(statement, name):
+        return Listed([bound(statement, name, one) for one in value])
+    return value
+
+
+def _takes_list(statement: str | Executable, name: str) -> bool:
+    clause = text_clause(statement) if isinstance(statement, str) else statement
+    if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
+        return False
+    binds: Any = clause.get_children()
+    untyped = any(one.key == name and isinstance(one.type, NullType) and not one.expanding for one in binds)
+    if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
+        raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
+    return untyped
+
+
+@cache
+def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
+    """Return the driver's encoders, with quotes that fit the SQL mode. Unknown types are written like `str`."""
+
+    def string(value: object, _: object = None) -> str:
+        plain = value if isinstance(value, str) else str(value)
+        return "'" + str(converters.escape_string(plain) if backslashes else plain.replace("'", "''")) + "'"
+
+    def binary(value: bytes, _: object = None) -> str:
+        return f"_binary X'{value.hex()}'"
+
+    return {**converters.encoders, str: string, bytes: binary, bytearray: binary, memoryview: binary}

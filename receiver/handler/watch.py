@@ -1,0 +1,134 @@
+"""Notice what a handler does beside its transaction: a forgotten `await`, and a write through another connection.
+
+The hooks are set once for the process. They do nothing for code that does not belong to a call of a handler.
+"""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from contextlib import suppress
+from functools import cache, wraps
+from itertools import takewhile
+from traceback import walk_stack
+from typing import TYPE_CHECKING, Any, Final
+
+from greenlet import getcurrent
+from sqlalchemy import Engine, event
+
+from orbit.mysql.connection.session import SERVER_ID
+from orbit.runtime.exceptions import line_among
+from receiver.handler.dbapi import Cursor
+from receiver.handler.guard import NotAllowed, writes
+from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.transaction import CURRENT, SyncTransaction, Transaction, call_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import CoroutineType, FrameType
+
+    from receiver.handler.transaction import Call
+
+_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
+"""Without `await`, these lose no row, and handlers that were written for 0.2.0 may lack it."""
+_OUTSIDE: Final = (
+    "a write through another connection would not commit with the event: use `transaction`, or add"
+    ' "receiver.django" to INSTALLED_APPS'
+)
+
+
+def watch() -> None:
+    """Set the hooks that are still missing."""
+    _watch_awaits()
+    _watch_sqlalchemy()
+    if hasattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper"):
+        _watch_django()
+
+
+def late_write(call: Call) -> None:
+    """Report that the running code has used the transaction of an event that did not wait for it."""
+    if call.succeeded:
+        call.report(Mistake(Kind.LATE_WRITE, _line(call)))
+
+
+@cache
+def _watch_awaits() -> None:
+    # Python calls this function when it frees a coroutine that has never run. A filter of warnings could be switched
+    # off by the application, and would not get the coroutine.
+    hooks: Any = warnings
+    warn = hooks._warn_unawaited_coroutine  # noqa: SLF001
+
+    def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
+        arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
+        given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
+        call = given[0] if given else CURRENT.get()
+        if call is None or coroutine.__qualname__ in _HARMLESS or (call.dbapi.ended and not given):
+            warn(coroutine)
+        elif not call.dbapi.ended:
+            call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
+        elif call.succeeded:
+            code = coroutine.cr_code
+            call.report(Mistake(Kind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
+
+    hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
+
+
+@cache
+def _watch_sqlalchemy() -> None:
+    def before(cursor: Any, statement: str, *rest: Any) -> None:
+        if not isinstance(cursor, Cursor) and rest[-1].dialect.name == "mysql":
+            _check(cursor, statement)
+
+    for name in ("do_execute", "do_execute_no_params", "do_executemany"):
+        event.listen(Engine, name, before)
+
+
+@cache
+def _watch_django() -> None:
+    # Django's own `execute_wrapper` is for one connection of one thread, and these are not known here.
+    cursors = sys.modules["django.db.backends.utils"].CursorWrapper
+    execute: Callable[..., Any] = cursors._execute_with_wrappers  # noqa: SLF001
+
+    @wraps(execute)
+    def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
+        if self.db.vendor == "mysql" and not isinstance(getattr(self.cursor, "cursor", None), Cursor):
+            _check(self.cursor, str(sql))
+        return execute(self, sql, *arguments, **options)
+
+    cursors._execute_with_wrappers = watched  # noqa: SLF001
+
+
+def _check(cursor: Any, sql: str) -> None:
+    """Look at a statement that another connection is about to send. In a strict call, raise NotAllowed instead."""
+    call = CURRENT.get()
+    if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not writes(sql):
+        return
+    # Only the server knows whether two addresses are the same.
+    server = database = None
+    with suppress(Exception):  # then it is no MySQL, or the statement itself fails too
+        cursor.execute(f"SELECT {SERVER_ID}, DATABASE()")
+        ((server, database),) = cursor.fetchall()
+    ours = call.dbapi.application
+    if server != ours.server_id or (database != ours.database and f"{ours.database}." not in sql.replace("`", "")):
+        return
+    if call.strict and not call.succeeded:
+        call.dbapi.refuse(_OUTSIDE)
+    call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call)))
+
+
+def _line(call: Call) -> str:
+    """Return the user's line that has led here.
+
+    An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks
+    at the greenlet's parent, and at what the handler is awaiting.
+    """
+    frames: list[FrameType] = []
+    for innermost in (sys._getframe(), getattr(getcurrent().parent, "gr_frame", None)):  # noqa: SLF001 - documented
+        stack = (frame for frame, _ in walk_stack(innermost)) if innermost is not None else ()
+        frames += takewhile(lambda frame: frame.f_globals.get("__name__") != "asyncio.events", stack)
+    awaiting = []
+    coroutine = None if call.task is None else call.task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        awaiting.append(frame)
+        coroutine = getattr(coroutine, "cr_await", None)
+    return line_among([f"{one.f_code.co_filename}:{one.f_lineno}" for one in (*awaiting, *reversed(frames))])

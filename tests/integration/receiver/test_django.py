@@ -1,0 +1,109 @@
+"""A Django site with `receiver.django`, in processes of its own.
+
+`make test-django` sets SITE_PYTHON and SITE_DRIVER, to run the site with other versions and with mysqlclient.
+"""
+
+import asyncio
+import os
+import signal
+import sys
+
+import pytest
+
+from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
+from receiver.setup.migrate import migrate
+from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    message,
+    outcome,
+    receiver_variables,
+    subscribe,
+    until_deliveries,
+)
+
+SITE = "tests.support.django_site"
+PYTHON = os.environ.get("SITE_PYTHON", sys.executable)
+
+
+class SiteProcess(ReceiverProcess):
+    def __init__(self, *command, variables, module=f"{SITE}.manage"):
+        super().__init__(*command, variables=variables, module=module)
+        self._command = (PYTHON, *self._command[1:])
+
+
+async def manage(*command, variables):
+    async with SiteProcess(*command, variables=variables) as process:
+        code, out = await process.ended(within_s=120)
+    assert code == 0, "\n".join([out, *process.noise])
+    return "\n".join([out, *process.noise])
+
+
+@pytest.fixture
+def dsn(mysql):
+    """An empty database, with an account like that of the sandbox."""
+    database = mysql.create_database("site")
+    privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")
+    yield mysql.create_account(database, privileges, for_tests=True)
+    mysql.drop_database(database)
+
+
+@pytest.fixture
+def site(dsn):
+    return {"SITE_DATABASE": dsn.render(), "SITE_DRIVER": os.environ.get("SITE_DRIVER", "PyMySQL")}
+
+
+@pytest.fixture
+async def variables(site, dsn, tmp_path, node, credentials, api):
+    """Those of a migrated site with a subscription. Only Django's settings name the database."""
+    await manage("migrate", "--run-syncdb", variables=site)
+    await named_rows(dsn, "INSERT INTO orders VALUES ('all', '', 0)")
+    made = receiver_variables(
+        tmp_path, url=node.base_url, credentials=credentials, dsn=dsn, subscription_id=await subscribe(api)
+    )
+    del made["ORBIT_RECEIVER_DSN"]
+    return made | site
+
+
+async def test_the_sites_own_tests_pass(site):
+    assert "Ran 11 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
+
+
+async def test_each_result_has_one_row_although_the_receiver_is_killed(dsn, variables, api, platform_dsn):
+    assert await migrate(dsn, check=True) == []
+    subscription_id, count = variables["ORBIT_SUBSCRIPTION_ID"], 60
+    for _ in range(count // 10):
+        await asyncio.gather(*(cancelled_task(api) for _ in range(10)))
+    variables["RECEIVER_HANDLER"] = f"{SITE}.shop.results:on_async_result"
+    async with SiteProcess("receiver", "consume", variables=variables) as process:
+        await process.logged(outcome("applied"))
+        process.send(signal.SIGKILL)
+        await process.ended()
+    assert 0 < len(await named_rows(dsn, "SELECT 1 FROM bookings")) < count
+    ended = "UPDATE deliveries SET lease_until = UTC_TIMESTAMP(6) WHERE subscription_id = %s AND state = 'LEASED'"
+    await named_rows(platform_dsn, ended, subscription_id)
+    # The command `receiver` finds the database in Django's settings too.
+    variables["DJANGO_SETTINGS_MODULE"] = f"{SITE}.settings"
+    async with SiteProcess("consume", variables=variables, module=None):
+        await until_deliveries(platform_dsn, subscription_id, lambda rows: {one["state"] for one in rows} == {"ACKED"})
+    rows = await named_rows(dsn, "SELECT event_id, results FROM bookings JOIN orders USING (task_id)")
+    assert (len(rows), len({row["event_id"] for row in rows}), rows[0]["results"]) == (count, count, count)
+    assert "problems=0" in await manage("receiver", "status", f"--settings={SITE}.settings", variables=variables)
+
+
+async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, variables, api, other_dsns):
+    variables["DJANGO_SETTINGS_MODULE"] = f"{SITE}.settings"
+    another = variables | {"ORBIT_RECEIVER_DSN": other_dsns.admin.render()}
+    async with SiteProcess("consume", variables=another, module=None) as process:
+        assert (await process.ended())[0] == 2
+    assert "ORBIT_RECEIVER_DSN" in process.noise[0]
+
+    await cancelled_task(api)
+    variables |= {"SITE_WITHOUT_APP": "1", "ORBIT_RECEIVER_DSN": dsn.render()}
+    variables["RECEIVER_HANDLER"] = f"{SITE}.without_app:on_async_result"
+    async with SiteProcess("consume", variables=variables, module=None) as process:
+        lines = await process.logged(message("handler mistake"), count=2)
+        await process.logged(outcome("applied"))
+    assert all(f"{ROOT}/tests/support/django_site/shop/results.py:" in line["reason"] for line in lines)

@@ -1,0 +1,318 @@
+"""What a Python developer writes by habit leaves the right rows, fails its event, or is reported."""
+
+import asyncio
+import gc
+import inspect
+import signal
+import threading
+import warnings
+from contextlib import suppress
+from contextvars import ContextVar
+from datetime import UTC, datetime, timedelta, timezone
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+
+from orbit.mysql.dsn import DSN
+from receiver import Router, testing
+from receiver.handler.guard import NotAllowed
+from receiver.handler.mistakes import Kind, Mistakes
+from receiver.inbox.outcome import HandlerFailed
+from tests.support.processes.waiting import eventually, until
+from tests.support.receiver import business
+from tests.support.receiver.library import engine_of
+from tests.support.receiver.notes import Note, add, apply, apply_together, event_of, notes
+from tests.support.receiver.process import ReceiverProcess, cancelled_task, message, outcome, until_deliveries
+
+pytestmark = pytest.mark.usefixtures("lane")
+
+
+def next_line():
+    return f"{__file__}:{inspect.currentframe().f_back.f_lineno + 1}"
+
+
+async def write(tx, name="written"):
+    await tx.execute(add(name))
+
+
+async def test_a_returned_coroutine_is_awaited(receiver, lane):
+    async def inner(tx):
+        return write(tx)
+
+    async def routes(tx, _):
+        return inner(tx)
+
+    await apply(lane, routes)
+    assert await notes(receiver) == {"written"}
+
+
+async def test_a_coroutine_that_nobody_awaits_fails_its_event_whatever_the_filters_of_warnings(receiver, lane):
+    async def save(session):
+        session.add(Note(name="saved"))
+
+    async def bare(tx, _):
+        write(tx)
+
+    async def assigned(tx, _):
+        _unused = save(tx.session)
+        await write(tx, "other")
+
+    async def listed(tx, events):
+        return [write(tx, name) for name in "ab"]
+
+    def plain(tx, _):
+        write(tx)
+
+    async def generates(tx, _):
+        return (write(tx, name) for name in "ab")
+
+    for handler in (bare, assigned, listed, plain, generates):
+        with warnings.catch_warnings(action="ignore"), pytest.raises(HandlerFailed, match="NotAllowed") as failed:
+            await apply(lane, handler)
+        assert failed.value.line.startswith(f"{__file__}:")
+    assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+async def test_a_forgotten_await_that_loses_nothing_stays_a_warning(receiver, lane):
+    async def handler(tx, _):
+        tx.session.add(Note(name="flushed"))
+        tx.session.flush()
+
+    with pytest.warns(RuntimeWarning, match="never awaited"):
+        await apply(lane, handler)
+    assert await notes(receiver) == {"flushed"}
+
+
+async def test_a_write_after_the_return_is_reported(receiver, lane):
+    go, kept, lines, mistakes = asyncio.Event(), [], [], Mistakes()
+
+    async def later(tx):
+        await go.wait()
+        lines.append(next_line())
+        tx.session.add(Note(name="added"))
+        lines.append(next_line())
+        await tx.execute(add("late"))
+
+    async def handler(tx, _):
+        kept.extend([asyncio.create_task(later(tx)), write(tx)])
+
+    await apply(lane, handler, mistakes=mistakes)
+    go.set()
+    with pytest.raises(NotAllowed):
+        await kept[0]
+    kept.clear()
+    gc.collect()
+    await until(lambda: mistakes.count == 3)
+    lines.append(f"{__file__}:{write.__code__.co_firstlineno}")
+    assert list(mistakes.take()) == [(Kind.LATE_WRITE, line) for line in lines]
+    assert await notes(receiver) == set()
+
+
+@pytest.mark.parametrize("begin", ["session.begin_nested", "session.begin", "connection.begin_nested"])
+async def test_a_savepoint_undoes_the_statements_of_every_object(receiver, lane, begin):
+    async def handler(tx, _):
+        owner, method = begin.split(".")
+        with suppress(LookupError):
+            async with getattr(getattr(tx, owner), method)():
+                await tx.execute(add("execute"))
+                await tx.connection.execute(add("connection"))
+                await tx.session.execute(add("session"))
+                raise LookupError
+        await write(tx)
+
+    await apply(lane, handler)
+    assert await notes(receiver) == {"written"}
+
+
+async def test_a_savepoint_that_the_session_does_not_know_neither_keeps_nor_loses_its_objects(receiver, lane):
+    async def added_inside(tx, _):
+        with suppress(LookupError):
+            async with tx.connection.begin_nested():
+                tx.session.add(Note(name="must be undone"))
+                raise LookupError
+
+    async def flushed_inside(tx, _):
+        tx.session.add(Note(name="must stay"))
+        with suppress(LookupError):
+            async with tx.connection.begin_nested():
+                await tx.session.get(Note, "any")
+                raise LookupError
+
+    for handler in (added_inside, flushed_inside):
+        with pytest.raises(HandlerFailed, match=r"session\.begin_nested"):
+            await apply(lane, handler)
+    assert await receiver.inbox() == []
+
+
+async def test_lists_of_every_kind_and_empty_ones(receiver, lane):
+    await receiver.sql("CREATE TABLE counts (n INT DEFAULT 7)")
+
+    async def handler(tx, _):
+        for names in ({"a": 1}.keys(), {1: "a"}.values(), {"a"}, iter("a")):
+            assert await tx.fetch("SELECT 'a' IN (:names)", {"names": names}) == [(1,)]
+        assert await tx.fetch("SELECT 'a' IN (:none), 'a' NOT IN (:none)", {"none": []}) == [(0, 1)]
+        assert await tx.execute("INSERT INTO counts VALUES (:n)", []) == 0
+        assert await tx.execute(sa.table("counts", sa.column("n")).insert(), []) == 0
+        assert await tx.execute("INSERT INTO counts VALUES (1)", ()) == 1
+
+    await apply(lane, handler)
+    assert await receiver.sql("SELECT n FROM counts") == [{"n": 1}]
+
+
+@pytest.mark.parametrize("kind", ["async", "plain"])
+async def test_no_state_passes_from_one_event_to_the_next(receiver, kind):
+    user, local, owners = ContextVar("user", default=None), threading.local(), []
+    look = "SELECT @user, @`the user`, IS_USED_LOCK(CONCAT(DATABASE(), CONNECTION_ID()))"
+    leave = "DO @user := 1, @`the user` := GET_LOCK(CONCAT(DATABASE(), CONNECTION_ID()), 0)"
+
+    async def on_loop(tx, event):
+        assert (user.get(), await tx.fetch(look)) == (None, [(None, None, None)])
+        user.set(event.task_id)
+        owners.append(asyncio.current_task())
+        await tx.execute(leave)
+
+    def in_thread(tx, event):
+        assert (user.get(), vars(local), tx.fetch(look)) == (None, {}, [(None, None, None)])
+        local.token = user.set(event.task_id)
+        owners.append(threading.current_thread())
+        tx.execute(leave)
+
+    outcomes = await apply_together(receiver, on_loop if kind == "async" else in_thread, map(event_of, range(24)))
+    assert [one for one in outcomes if isinstance(one, Exception)] == []
+    assert len(set(owners)) == len(owners) >= 24
+
+
+@pytest.mark.parametrize("zone", ["+08:00", None])
+async def test_a_time_with_a_zone_is_its_moment_in_a_timestamp_and_keeps_its_digits_in_a_datetime(receiver, zone):
+    await receiver.sql("CREATE TABLE times (id INT, moment DATETIME(6), stamp TIMESTAMP(6) NULL)")
+    times = sa.table("times", sa.column("id"), sa.column("moment", sa.DateTime), sa.column("stamp", sa.DateTime))
+    at = datetime(2026, 1, 31, 8, 15, 30, tzinfo=UTC)
+
+    async def handler(tx, event):
+        values = {"at": event.occurred_at}
+        await tx.execute("INSERT INTO times VALUES (:id, :at, :at)", [{"id": n, **values} for n in (1, 2)])
+        await tx.execute("INSERT INTO times (stamp, id, moment) SELECT :at, 3, :at", values)
+        await tx.execute("INSERT INTO times (id) VALUES (4)")
+        await tx.execute("UPDATE times SET stamp = COALESCE(stamp, :at), moment = :at WHERE id = 4", values)
+        elsewhere = event.occurred_at.astimezone(timezone(timedelta(hours=-5)))
+        await tx.execute(times.insert().values(id=5, moment=event.occurred_at, stamp=elsewhere))
+        assert await tx.fetch("SELECT COUNT(*) FROM times WHERE stamp = :at AND moment = :at", values) == [(5,)]
+
+    dsn = receiver.dsns.admin.render() + ("" if zone is None else f"?time_zone={zone}")
+    await apply(receiver.lane(DSN.parse(dsn)), handler)
+    rows = await receiver.sql("SELECT moment, UNIX_TIMESTAMP(stamp) AS stamp FROM times")
+    assert rows == [{"moment": at.replace(tzinfo=None), "stamp": at.timestamp()}] * 5
+
+
+@pytest.fixture
+async def own(receiver):
+    """Handlers that write through the application's own sessions, and the lines at which they do."""
+    engine, lines = engine_of(receiver.dsns.admin), {}
+    async_engine = create_async_engine(engine.url.set(drivername="mysql+aiomysql"))
+
+    def plain(_, event):
+        with sessionmaker(engine)() as session:
+            session.add(Note(name=event.event_id))
+            lines[plain] = next_line()
+            session.commit()
+
+    async def asynchronous(_, event):
+        lines[asynchronous] = next_line()
+        async with async_sessionmaker(async_engine).begin() as session:
+            session.add(Note(name=event.event_id))
+
+    async def threaded(_, event):
+        def insert():
+            with engine.begin() as connection:
+                lines[threaded] = next_line()
+                connection.execute(add(event.event_id))
+
+        await asyncio.to_thread(insert)
+
+    yield (plain, asynchronous, threaded), lines
+    await async_engine.dispose()
+
+
+async def test_a_write_through_another_connection_is_named_with_its_line_and_goes_on(receiver, lane, own):
+    handlers, lines = own
+    for number, handler in enumerate(handlers):
+        await apply(lane, handler, number, mistakes=(mistakes := Mistakes()))
+        assert list(mistakes.take()) == [(Kind.OUTSIDE_WRITE, lines[handler])]
+        await apply(lane, handler, 10 + number, mistakes=(mistakes := Mistakes(accept_outside_writes=True)))
+        assert mistakes.count == 0
+    with pytest.warns(testing.HandlerWarning, match=lines[handlers[0]]):
+        await testing.apply(handlers[0], testing.make_event(), dsn=receiver.dsns.admin.render())
+    assert len(await notes(receiver)) == 7
+
+
+async def test_a_router_refuses_that_write_before_it_is_sent(receiver, lane, own):
+    handlers, lines = own
+    for handler in handlers:
+        (router := Router()).on("*")(handler)
+        with pytest.raises(HandlerFailed, match="another connection") as failed:
+            await apply(lane, router, mistakes=Mistakes(accept_outside_writes=True))
+        assert failed.value.line == lines[handler]
+    assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+async def test_reads_and_other_databases_are_no_mistake(receiver, lane, other_dsns):
+    ours, other, router = engine_of(receiver.dsns.admin), engine_of(other_dsns.admin), Router()
+    table = "notes"
+
+    @router.on("*")
+    def handler(*_):
+        with ours.connect() as connection:
+            connection.exec_driver_sql("/* INSERT */ WITH one AS (SELECT 1) SELECT * FROM notes FOR UPDATE")
+        with other.begin() as connection:
+            Note.__table__.create(connection, checkfirst=True)
+            connection.exec_driver_sql(f"INSERT INTO {table} VALUES (UUID())")
+
+    assert (await apply(lane, router, 1)).applied
+    table = f"`{receiver.dsns.admin.database}`.notes"
+    with pytest.raises(HandlerFailed, match="another connection"):
+        await apply(lane, router, 2)
+
+
+async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed(receiver, api, variables, ran):
+    await receiver.sql(business.TABLE)
+    variables["RECEIVER_HANDLER"] = f"{business.__name__}:on_own_connection"
+    await cancelled_task(api)
+    async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
+        ((logged,), (page,)) = [await process.logged(message(one)) for one in ("handler mistake", "page")]
+        await eventually(lambda: receiver.sql("SELECT 1 FROM receiver_state WHERE name LIKE 'mistake%%'"), bool)
+        assert logged["reason"] in (await api.http.get(page["url"])).text
+        process.send(signal.SIGTERM)
+        await process.ended()
+    assert f"{business.__file__}:" in logged["reason"]
+    (accepted,) = await ran("status", variables=variables | {"RECEIVER_ACCEPT_OUTSIDE_WRITES": "1"})
+    before, dismissed, after = await ran("status", "dismiss", "status", variables=variables)
+    assert (accepted.code, before.code, dismissed.out, after.code) == (0, 1, "dismissed=1\n", 0)
+    assert logged["reason"] in before.said[0]
+
+
+async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(
+    receiver, api, variables, platform_dsn
+):
+    await receiver.sql(business.TABLE)
+    with_handler = variables | {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+    async with ReceiverProcess("consume", variables=variables) as old:
+        await cancelled_task(api)
+        await old.logged(outcome("applied"))
+        async with ReceiverProcess("consume", variables=with_handler) as new:
+            await new.logged(message("consuming"))
+            new.send(signal.SIGTERM)
+            await new.ended()
+        tasks = {await cancelled_task(api) for _ in range(5)}
+        for text in ("database unavailable", "database still unavailable"):
+            assert "RECEIVER_HANDLER" in (await old.logged(message(text)))[0]["reason"]
+        assert len(await receiver.inbox()) == 1
+        async with ReceiverProcess("consume", variables=with_handler):
+            rows = await until_deliveries(
+                platform_dsn,
+                variables["ORBIT_SUBSCRIPTION_ID"],
+                lambda rows: {one["state"] for one in rows} == {"ACKED"},
+            )
+    assert {row["task_id"] for row in await receiver.sql("SELECT task_id FROM orders")} == tasks
+    assert {row["attempts"] for row in rows} == {1}

@@ -1,0 +1,172 @@
+"""A plain function runs in a thread, on the same guarded transaction."""
+
+import asyncio
+import functools
+import threading
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import Connection, select
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
+
+from receiver import Router, testing
+from receiver.handler import threads
+from receiver.handler.guard import NotAllowed
+from receiver.handler.mistakes import Mistakes
+from receiver.inbox.outcome import HandlerFailed
+from tests.support.processes.waiting import DEADLINE_S, eventually, until
+from tests.support.receiver.notes import BUDGET_S, Note, add, apply, apply_together, event_of, notes
+from tests.support.timeouts import time_limit_runs
+
+pytestmark = pytest.mark.usefixtures("lane")
+
+
+async def test_it_has_sqlalchemy_without_await(receiver, lane):
+    def handler(tx, _):
+        assert isinstance(tx.connection, Connection)
+        assert isinstance(tx.session, Session)
+        assert tx.execute("INSERT INTO notes VALUES (:name)", [{"name": "a"}, {"name": "b"}]) == 2
+        assert tx.fetch("SELECT name FROM notes WHERE name IN (:names)", {"names": ["b"]}) == [("b",)]
+        with suppress(IntegrityError), tx.session.begin_nested():
+            tx.execute(add("undone"))
+            tx.connection.execute(add("a"))
+        tx.session.delete(tx.session.scalars(select(Note).filter_by(name="b")).one())
+        tx.session.add(Note(name="flushed"))
+
+    await apply(lane, handler)
+    assert await notes(receiver) == {"a", "flushed"}
+
+
+async def test_the_guard_is_the_same(receiver, lane):
+    for mistake in (
+        lambda tx: tx.execute("COMMIT"),
+        lambda tx: tx.session.commit(),
+        lambda tx: tx.connection.rollback(),
+        lambda tx: tx.connection.connection.cursor().execute("TRUNCATE notes"),
+        lambda tx: tx.execute(add("first")),
+        lambda tx: tx.session.add(Note(name="first")),
+    ):
+
+        def handler(tx, _, mistake=mistake):
+            tx.execute(add("first"))
+            with suppress(Exception):
+                mistake(tx)
+
+        with pytest.raises(HandlerFailed) as failed:
+            await apply(lane, handler)
+        assert failed.value.line.startswith(f"{__file__}:")
+    assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+async def test_other_events_are_stored_while_it_blocks(receiver):
+    go = threading.Event()
+
+    def handler(tx, event):
+        if event.key == "slow":
+            assert go.wait(DEADLINE_S)
+        tx.execute(add(event.key))
+
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin, budget_s=BUDGET_S)
+    slow = asyncio.create_task(queue.apply(event_of(1, key="slow")))
+    await until(lambda: queue.tally.groups)
+    await queue.apply(event_of(2, key="fast"))
+    assert await notes(receiver) == {"fast"}
+    go.set()
+    assert (await slow).applied
+
+
+@pytest.mark.parametrize("where", ["in Python", "in MySQL"])
+async def test_when_its_time_is_over_its_connection_is_taken(receiver, lane, where):
+    begun, go, refusals, mistakes = threading.Event(), threading.Event(), [], Mistakes()
+    sleeping = "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND state = 'User sleep'"
+
+    def handler(tx, _):
+        tx.execute(add("early"))
+        begun.set()
+        with suppress(Exception):
+            go.wait(DEADLINE_S) if where == "in Python" else tx.execute("DO SLEEP(60)")
+        try:
+            tx.connection.connection.cursor().execute("INSERT INTO notes VALUES ('late')")
+        except NotAllowed as error:
+            refusals.append(error)
+
+    applying = asyncio.create_task(apply(lane, handler, mistakes=mistakes))
+    await (until(begun.is_set) if where == "in Python" else eventually(lambda: receiver.sql(sleeping), bool))
+    # The other limit of about this length is that of the whole transaction, which ends a moment later.
+    limit = min(await time_limit_runs(BUDGET_S, count=2), key=lambda one: one.handle.when())
+    limit.handle._run()
+    with pytest.raises(HandlerFailed, match="TimeoutError") as failed:
+        await applying
+    assert failed.value.line == f"{__file__}:{handler.__code__.co_firstlineno + 4}"
+    go.set()
+    await until(lambda: refusals)
+    await apply(lane, lambda tx, _: tx.execute(add("early")))  # the row is not locked
+    assert (await notes(receiver), mistakes.count) == ({"early"}, 0)
+
+
+async def test_threads_that_never_return_have_a_bound(lane, monkeypatch):
+    def handler(*_):
+        pass
+
+    monkeypatch.setattr(threads, "_places", places := threading.BoundedSemaphore(1))
+    await apply(lane, handler, 1)
+    await until(lambda: places.acquire(blocking=False))
+    with pytest.raises(HandlerFailed, match="never returned"):
+        await apply(lane, handler, 2)
+
+
+async def writes(tx, event):
+    await tx.session.execute(add(event.event_id))
+
+
+def blocks(tx, event):
+    assert threading.current_thread() is not threading.main_thread()
+    tx.execute(add(event.event_id))
+
+
+def wrapped(function):
+    def wrapper(*arguments):
+        return function(*arguments)
+
+    return wrapper
+
+
+class Plain:
+    def __call__(self, tx, event):
+        blocks(tx, event)
+        return "a value"
+
+
+def routed(function):
+    (router := Router()).on("*")(function)
+    return router
+
+
+SHAPES = {
+    "a lambda that needs the loop": lambda tx, event: asyncio.gather(writes(tx, event)),
+    "a wrapper around async": wrapped(writes),
+    "a named wrapper around async": functools.wraps(writes)(wrapped(writes)),
+    "a wrapper around plain": wrapped(blocks),
+    "a named wrapper around plain": functools.wraps(blocks)(wrapped(blocks)),
+    "an object that returns a value": Plain(),
+    "a partial": functools.partial(blocks),
+    "a routed wrapper around async": routed(wrapped(writes)),
+    "a routed wrapper around plain": routed(wrapped(blocks)),
+    "a wrapper around a router": wrapped(routed(blocks)),
+}
+
+
+async def test_every_shape_of_function_writes_its_row_once(receiver):
+    for number, (shape, handler) in enumerate(SHAPES.items(), 1):
+        outcomes = await apply_together(receiver, handler, [event_of(10 * number + one) for one in range(3)])
+        assert [one for one in outcomes if isinstance(one, Exception)] == [], shape
+        assert len(await notes(receiver)) == 3 * number, shape
+
+
+async def test_it_can_be_tested_without_a_loop(receiver):
+    dsn, event = receiver.dsns.admin.render(), testing.make_event()
+    assert await asyncio.to_thread(testing.apply_sync, blocks, event, dsn=dsn) == "applied"
+    assert await notes(receiver) == {event.event_id}
+    with pytest.raises(TypeError, match="dsn"):
+        await testing.apply(blocks, event)

@@ -1,0 +1,1 @@
+"""It has no migrations, so `migrate --run-syncdb` makes its tables."""

@@ -1,0 +1,171 @@
+"""The site's own tests, for `manage.py test`. The name of this file keeps pytest away."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from datetime import UTC, datetime, time, timedelta
+from decimal import Decimal
+from uuid import UUID
+
+from django import db
+from django.db import IntegrityError, connection, transaction
+from django.db.models import F
+from django.test import TestCase, TransactionTestCase
+
+from receiver import Router
+from receiver.handler.guard import NotAllowed
+from receiver.testing import HandlerWarning, apply, apply_sync, make_event
+from tests.support.django_site.shop.models import Booking, Order, Thing
+from tests.support.django_site.shop.results import on_async_result, on_result
+
+VALUES = {
+    "name": "it's \\ 100% 结果 🙂",
+    "moment": datetime(2026, 1, 31, 8, 15, 30, 250000, tzinfo=UTC),
+    "clock": time(23, 2, 3, 4),
+    "span": timedelta(days=2, microseconds=1),
+    "amount": Decimal("12345678901234567890.1000"),
+    "flag": True,
+    "document": {"a": [1.5, None, "'"]},
+    "data": b"\0\xff'\\",
+    "token": UUID(int=7),
+}
+
+
+def make(name):
+    return Thing.objects.create(name=name)
+
+
+def names():
+    return set(Thing.objects.values_list("name", flat=True))
+
+
+def run(function):
+    def handler(tx, _):
+        function(tx)
+
+    return apply_sync(handler, make_event())
+
+
+class Handlers(TransactionTestCase):
+    databases = "__all__"
+
+    def test_a_result_counts_once(self):
+        event = make_event()
+        assert [apply_sync(on_result, event) for _ in range(2)] == ["applied", "duplicate"]
+        assert (Order.objects.get().results, Booking.objects.get().event_id) == (1, event.event_id)
+
+    async def test_async_calls_that_wait_for_one_row_do_not_block_each_other(self):
+        await Order.objects.acreate(task_id="all")
+        await asyncio.gather(*(apply(on_async_result, make_event(), timeout_s=60) for _ in range(4)))
+        assert ((await Order.objects.aget()).results, await Booking.objects.acount()) == (4, 4)
+
+    def test_values_are_written_and_read_as_on_djangos_own_connection(self):
+        seen = []
+
+        def write(_):
+            seen.append(Thing.objects.create(**VALUES).pk)
+            seen.append(Thing.objects.filter(name__contains="\\ 100%", document__a__0=1.5).values().get())
+            Thing.objects.bulk_create([Thing(name="a"), Thing(name="b")])
+            seen.append(Thing.objects.filter(name__in="ab").update(count=F("count")))
+
+        run(write)
+        row = Thing.objects.values().get(pk=seen[0])
+        assert seen[1:] == [row, 2]
+        assert VALUES.items() <= row.items()
+        assert row["changed"] is not None
+
+    def test_everything_is_one_transaction_with_the_event(self):
+        def write(tx):
+            make("signal")
+            db.close_old_connections()
+            assert tx.fetch("SELECT COUNT(*) FROM shop_thing") == [(2,)]
+            with transaction.atomic():
+                make("nested")
+            transaction.on_commit(lambda: make("after"))
+            raise LookupError
+
+        async def write_async(*_):
+            await Thing.objects.acreate(name="async")
+            raise LookupError
+
+        self.assertRaises(LookupError, run, write)
+        self.assertRaises(LookupError, apply_sync, write_async, make_event())
+        assert names() == set()
+
+    def test_atomic_blocks_are_savepoints_and_errors_are_djangos(self):
+        @transaction.atomic
+        def handler(tx, _):
+            make("signal")
+            for mistake in (lambda: make("echo"), lambda: Thing.objects.update(count=F("count") - 1)):
+                with self.assertRaises(IntegrityError), transaction.atomic():
+                    tx.execute("UPDATE shop_thing SET name = 'undone' WHERE name = 'signal'")
+                    transaction.on_commit(lambda: make("never"))
+                    mistake()
+
+        apply_sync(handler, make_event())
+        assert names() == {"signal", "echo"}
+
+    def test_what_would_store_a_part_fails_the_event(self):
+        def caught(_):
+            make("first")
+            with suppress(IntegrityError):
+                make("first")
+
+        async def forgotten(*_):
+            Thing.objects.acreate(name="lost")
+
+        self.assertRaises(IntegrityError, run, caught)
+        self.assertRaises(NotAllowed, run, lambda _: (make("a"), transaction.set_rollback(True)))
+        self.assertRaises(NotAllowed, run, lambda _: (make("a"), connection.cursor().execute("COMMIT")))
+        self.assertRaises(transaction.TransactionManagementError, run, lambda _: (make("a"), transaction.commit()))
+        self.assertRaises(NotAllowed, apply_sync, forgotten, make_event())
+        assert names() == set()
+
+    def test_on_commit_runs_after_the_commit_on_djangos_own_connection(self):
+        seen = []
+
+        def write(_):
+            transaction.on_commit(lambda: 1 / 0, robust=True)
+            transaction.on_commit(lambda: seen.append((names(), connection.in_atomic_block)))
+            transaction.on_commit(lambda: make("after"))
+            transaction.on_commit(lambda: 1 / 0)
+            transaction.on_commit(lambda: make("skipped"))
+            make("before")
+
+        with self.assertLogs("receiver", "ERROR"):
+            assert run(write) == "applied"
+        assert (seen, names()) == ([({"before"}, False)], {"before", "after"})
+
+    def test_a_write_through_another_alias_is_noticed(self):
+        def handler(_, event):
+            Thing.objects.using("second").create(name=event.event_id)
+
+        with self.assertWarnsRegex(HandlerWarning, f"checks.py:{handler.__code__.co_firstlineno + 1}"):
+            apply_sync(handler, make_event())
+        (router := Router()).on("*")(handler)
+        self.assertRaises(NotAllowed, apply_sync, router, make_event())
+        assert len(names()) == 1
+
+    def test_other_threads_keep_their_own_connection(self):
+        seen = []
+
+        def look():
+            seen.append(names())
+            db.connections.close_all()
+
+        def write(_):
+            make("uncommitted")
+            (thread := threading.Thread(target=look)).start()
+            thread.join()
+
+        run(write)
+        assert seen == [set()]
+
+
+class InsideATransaction(TestCase):
+    def test_it_is_told_which_class_to_use(self):
+        self.assertRaisesRegex(RuntimeError, "TransactionTestCase", apply_sync, on_result, make_event())
+
+    async def test_also_if_it_is_async(self):
+        with self.assertRaisesRegex(RuntimeError, "TransactionTestCase"):
+            await apply(on_result, make_event())
