@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import select
 import socket
 import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from toxiproxy.common.faults import Armed, Armory, Fault, UnfiredFault, UnrecognisedTraffic, Until
 from toxiproxy.common.journal import Entry, Journal, Point
@@ -43,6 +44,7 @@ class FaultProxy(ABC):
         self.slice_bytes = slice_bytes
         self._server: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        self._clients: set[Peer] = set()
         self._failures: list[BaseException] = []
         self._accepted = 0
         self._port = 0
@@ -58,6 +60,9 @@ class FaultProxy(ABC):
 
     def heal(self) -> None:
         """End a DarkLink for new connections. Connections that have lost bytes stay silent."""
+        for client in self._clients:
+            # Otherwise, it would depend on the event loop's order whether bytes that were sent into the dark arrive.
+            client.sent_into_the_dark |= self.dark and client.has_unread()
         self.dark = False
 
     def require_fired(self) -> None:
@@ -124,9 +129,11 @@ class FaultProxy(ABC):
             self._failures.append(failure)
 
     async def _serve(self, number: int, client: Peer) -> None:
+        self._clients.add(client)
         try:
             await self.serve(number, client)
         finally:
+            self._clients.discard(client)
             client.close()
 
     @abstractmethod
@@ -143,7 +150,16 @@ class Peer:
         self._reader = reader
         self._writer = writer
         self._slice = slice_bytes
-        self.was_reset = False
+        self.was_reset = self.sent_into_the_dark = False
+
+    def has_unread(self) -> bool:
+        """Whether bytes or the end of the connection have arrived, and `read` would return at once."""
+        reader: Any = self._reader
+        if reader._buffer or reader.at_eof() or self._writer.is_closing():  # noqa: SLF001 - it has no public length
+            return True
+        poll = select.poll()
+        poll.register(self._writer.get_extra_info("socket"), select.POLLIN)
+        return bool(poll.poll(0))
 
     async def read(self) -> bytes:
         """Return the next bytes, or none if the peer closed or reset the connection. Safe to cancel."""

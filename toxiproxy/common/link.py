@@ -111,7 +111,7 @@ class Link(ABC):
 
     def is_dark(self) -> bool:
         """Whether the connection is silent because of a DarkLink. It then stays silent, even after `heal()`."""
-        if self.proxy.dark:
+        if self.proxy.dark or self.client.sent_into_the_dark:
             self.mode = Mode.DARK
         return self.mode is Mode.DARK
 

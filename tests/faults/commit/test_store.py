@@ -75,15 +75,6 @@ class Proxied:
         self.assert_silent_since_commit(raised.value.connection_id)
         return raised.value
 
-    async def heal(self, armed: Armed) -> None:
-        """Heal the link when the proxy has read all that the store sent into the dark. Unread bytes would arrive."""
-        fired = await armed.wait(HANG_S)
-        if fired.point is not Point.ACCEPTED:
-            await self.proxy.journal.wait_for(
-                lambda entry: (entry.point, entry.connection) == (Point.CLIENT_CLOSED, fired.connection), HANG_S
-            )
-        self.proxy.heal()
-
     def assert_silent_since_commit(self, thread_id: int) -> None:
         """The journal of that connection has nothing after its COMMIT, which a dark link does not even show."""
         number = self.proxy.connection_of(thread_id)
@@ -277,7 +268,7 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
                 await behind.store.apply(an_event(1), budget_s=BUDGET_S)
         assert raised.value.kind is Kind.RECONNECT
         assert behind.unconfirmed_commits == 0
-        await behind.heal(armed)
+        behind.proxy.heal()
         await _forget_sessions(receiver)
         assert await behind.store.apply(an_event(1)) == FIRST
         assert (await receiver.view())["applied_events"] == 1
@@ -289,8 +280,8 @@ async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server
     receiver: Bench, fault: Fault
 ) -> None:
     async with proxied(receiver) as behind:
-        await behind.unconfirmed(armed := behind.proxy.arm(fault))
-        await behind.heal(armed)
+        await behind.unconfirmed(behind.proxy.arm(fault))
+        behind.proxy.heal()
         # The lost session still holds its row locks: at first every answer is "still in doubt".
         with pytest.raises(NotCommitted) as raised:
             await receiver.store(dsn=behind.dsn, times=SHORT_LOCKS).apply(an_event(1))
