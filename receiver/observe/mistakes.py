@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
-from orbit.runtime.logs import get_logger
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated
@@ -32,8 +31,6 @@ PAUSE_S: Final = 1.0
 """A handler can make a mistake for every event, so they are written at most this often."""
 
 _PREFIX: Final = "mistake:"
-
-_log: Final = get_logger(__name__)
 
 
 class Recorded(NamedTuple):
@@ -57,8 +54,7 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
             if isinstance(error, NotCommitted) and not error.kind.passes:
-                _log.debug("mistakes not recorded", errno=error.errno)  # the start has warned that the table is missing
-                unwritten.clear()
+                unwritten.clear()  # the log has them, and the start has warned that the table cannot be used
         await asyncio.sleep(PAUSE_S)
 
 

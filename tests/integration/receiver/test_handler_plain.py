@@ -17,7 +17,6 @@ from receiver.handler.mistakes import Mistakes
 from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.notes import BUDGET_S, Note, add, apply, apply_together, event_of, notes
-from tests.support.timeouts import time_limit_runs
 
 pytestmark = pytest.mark.usefixtures("lane")
 
@@ -93,9 +92,9 @@ async def test_when_its_time_is_over_its_connection_is_taken(receiver, lane, whe
 
     applying = asyncio.create_task(apply(lane, handler, mistakes=mistakes))
     await (until(begun.is_set) if where == "in Python" else eventually(lambda: receiver.sql(sleeping), bool))
-    # The other limit of about this length is that of the whole transaction, which ends a moment later.
-    limit = min(await time_limit_runs(BUDGET_S, count=2), key=lambda one: one.handle.when())
-    limit.handle._run()
+    # The limit of the whole transaction has about the same length, but ends a moment later.
+    limits = [one.handle for one in asyncio.get_running_loop().timers() if one.lasts(BUDGET_S)]
+    min(limits, key=lambda one: one.when())._run()
     with pytest.raises(HandlerFailed, match="TimeoutError") as failed:
         await applying
     assert failed.value.line == f"{__file__}:{handler.__code__.co_firstlineno + 4}"

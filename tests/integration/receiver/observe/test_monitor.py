@@ -14,6 +14,7 @@ from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
 from orbit.runtime.monitor import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
+from receiver.handler.mistakes import Mistakes
 from receiver.inbox.health import Health
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
@@ -125,6 +126,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             database=(health := Health()),
             loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
             tally=tally,
+            mistakes=Mistakes(),
             draining=asyncio.Event(),
         )
         stack.push_async_callback(monitor.close)

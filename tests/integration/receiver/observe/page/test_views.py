@@ -25,6 +25,7 @@ from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
+from receiver.handler.mistakes import Mistakes
 from receiver.inbox.event_sql import OLDER, STORED
 from receiver.inbox.health import Health
 from receiver.inbox.look import Look, Tables
@@ -103,6 +104,7 @@ class Scene:
                 database=self.health,
                 loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
                 tally=self.tally,
+                mistakes=Mistakes(),
                 draining=asyncio.Event(),
             )
             stack.push_async_callback(monitor.close)
