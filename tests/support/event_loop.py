@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pymysql
 import pytest
+import structlog
 
 from tests.support.jitter import UnevenSelector
 from tests.support.timeouts import RecordingLoop
@@ -34,6 +35,13 @@ def _nothing_left_open() -> Iterator[None]:
     """Let the warning about a socket or a coroutine that was left behind fail its own file, and not a later one."""
     yield
     gc.collect()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _logs_unconfigured() -> Iterator[None]:
+    """After `capture_logs`, structlog counts as configured, and the nodes of later files would log to stdout."""
+    yield
+    structlog.reset_defaults()
 
 
 @pytest.fixture(scope="session", autouse=True)
