@@ -57,19 +57,23 @@ from receiver.settings import ConsumeSettings, Settings
 STOP_S: Final = 5.0
 """How long the demo may take to stop after a signal."""
 
+_STORING: Final = frozenset({"consume", "replay", "bind", "doctor"})
+"""The commands that store results, or say how they will be stored."""
+
 _log: Final = get_logger(__name__)
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="result-inbox")
-def main() -> None:
+@click.pass_context
+def main(context: click.Context) -> None:
     """Write Orbit's task results into your own MySQL database, each exactly once.
 
     Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
     demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE, and consume needs ORBIT_SUBSCRIPTION_ID.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """
-    os.environ.update(read_settings(from_django))
+    os.environ.update(read_settings(partial(from_django, stores=context.invoked_subcommand in _STORING)))
 
 
 main.add_command(bind)

@@ -151,7 +151,9 @@ async def consume(
             subscription_id=settings.subscription_id,
             queue_id=settings.credentials.queue_id,
             consumer_name=settings.consumer_name,
-            handler="none" if settings.handler is None else called(settings.handler).__qualname__,
+            handler="none"
+            if settings.handler is None
+            else called(settings.handler).__qualname__.removesuffix(".__call__"),
         )
         try:
             async with while_ready(monitor):

@@ -33,22 +33,30 @@ def alias() -> str:
     return str(getattr(_settings(), ALIAS_SETTING, "default"))
 
 
-def from_django(variables: Mapping[str, str]) -> dict[str, str]:
-    """For a command: set Django up if its settings have the app, and return what `from_running_django` returns."""
+def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]:
+    """For a command: set Django up if its settings have the app, and return what `from_running_django` returns.
+
+    A command that `stores` results is refused if the handler seems to be forgotten, because they would leave no rows.
+    """
     if variables.get(MODULE_VARIABLE) and not _is_running():
         # The handler first, as without the app: its module may prepare the environment, and set Django up itself.
         with suppress(SettingsError):
             load_handler(variables.get(VARIABLE, ""))
         if (folder := str(Path.cwd())) not in sys.path:
             sys.path.insert(0, folder)
-        ours = False
+        ours = named = False
         try:
+            named = bool(getattr(_settings(), VARIABLE, None))
             if ours := any(one.startswith(APP) for one in _settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
             if ours or Environment(variables).optional_secret(DSN_VARIABLE) is None:
                 problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
                 raise SettingsError(MODULE_VARIABLE, problem) from None
+        if stores and named and not ours and not variables.get(VARIABLE):
+            raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{APP}" in INSTALLED_APPS')
+    if stores and _is_running() and not variables.get(VARIABLE) and not hasattr(_settings(), VARIABLE):
+        raise SettingsError(VARIABLE, "is not set; name your handler in Django's settings, or set it to None there")
     return from_running_django(variables)
 
 

@@ -6,6 +6,7 @@ commits. Django has no interface for this; `make test-django` runs it with the o
 
 from __future__ import annotations
 
+import sys
 from contextvars import Context, ContextVar, copy_context
 from datetime import datetime
 from functools import cache, cached_property, partial
@@ -22,7 +23,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.django.config import alias
 from receiver.handler.call import AT_BEGIN
-from receiver.handler.dbapi import Cursor
+from receiver.handler.dbapi import INSIDE, Cursor
 from receiver.handler.guard import NotAllowed
 from receiver.handler.threads import close_django_connections
 from receiver.handler.transaction import CURRENT
@@ -120,9 +121,11 @@ def _lent(original: type) -> type:
     servers: dict[Application, Any] = {}
 
     class Lent(original):  # type: ignore[misc]
+        rollback_exc: Exception | None
+
         def __init__(self, database: dict[str, Any], name: str, dbapi: GuardedConnection) -> None:
             super().__init__(database, name)
-            self._application = dbapi.application
+            self._dbapi, self._application = dbapi, dbapi.application
             self.connection = _Connection(dbapi, self.Database)
             self.in_atomic_block = True
             self.atomic_blocks = [Atomic(name, savepoint=True, durable=False)]
@@ -134,9 +137,23 @@ def _lent(original: type) -> type:
                 servers[self._application] = super().mysql_server_data
             return servers[self._application]
 
-        def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
+        def on_commit(self, func: Any, robust: bool = False) -> None:
             self.context = copy_context()
-            super().on_commit(func, robust)
+            # Django only knows its own savepoints, and not those of `transaction.session`.
+            before = {one: one.rollbacks for one in INSIDE.get()}
+
+            def unless_undone() -> None:
+                if all(one.rollbacks == count for one, count in before.items()):
+                    func()
+
+            super().on_commit(unless_undone if callable(func) else func, robust)
+
+        def savepoint_rollback(self, sid: str) -> None:
+            # A block in which an error was caught ends without one, and Django undoes all of it without a word.
+            if self.rollback_exc is not None and sys.exception() is None:
+                self._dbapi.fail(self.rollback_exc)
+            self.rollback_exc = None
+            super().savepoint_rollback(sid)
 
         def close(self) -> None:
             """Do nothing. Code for workers often calls `close_old_connections`, and the receiver has its own checks."""

@@ -54,6 +54,9 @@ VARIABLE: Final = "RECEIVER_HANDLER"
 AT_BEGIN: Final[set[Callable[[Call], object]]] = set()
 """Called in the context of each call, before the function. `receiver.django` lends the transaction here."""
 
+CALLBACK_S: Final = 30.0
+"""After so long, a callback is left to its thread, so that one that hangs does not stop the receiver."""
+
 _NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/receiver/handler/")
 
 _log: Final = get_logger(__name__)
@@ -101,7 +104,7 @@ class Handler:
         for in_a_thread in (False, True):
             call = await begin_call(transaction, events[0], self._mistakes)
             call.strict = isinstance(self._target, Router)
-            call.dbapi.on_late = partial(late_write, call)
+            call.dbapi.on_late = partial(late_write, call, function)
             raised, caught = await _in_own_task(call, function, events, in_a_thread=in_a_thread)
             if type(raised) is not NeedsThread:
                 break
@@ -115,11 +118,20 @@ class Handler:
         return call.after_commit
 
     async def after_commit(self, callbacks: Sequence[Callback]) -> None:
-        """Run callbacks in order, in a thread. They log their own errors. If this is cancelled, they go on."""
+        """Run callbacks in order, each in a thread. They log their own errors. If this is cancelled, say how many."""
+        left, reason = len(callbacks), "the receiver is stopping"
         try:
-            await in_thread(lambda: [callback() for callback in callbacks])
+            for callback in callbacks:
+                try:
+                    await asyncio.wait_for(in_thread(callback), CALLBACK_S)
+                except TimeoutError:
+                    _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_S:.0f} s")
+                left -= 1
         except (NotAllowed, RuntimeError) as no_thread:
-            _log.error("on_commit callbacks not run", reason=str(no_thread))
+            reason = str(no_thread)
+        finally:
+            if left:
+                _log.error("on_commit callbacks not run", reason=reason, calls=left)
 
     def _function(self, event: Event) -> Function | None:
         if isinstance(self._target, Function):
@@ -128,7 +140,8 @@ class Handler:
             return route(self._target, event)
         except NoRoute as error:
             line = line_of_router(self._target)
-            raise HandlerFailed(event.event_id, class_name(error), line, None, str(error), error) from None
+            name = f"{class_name(error)}({event.handler or ''})"  # so that each type is a cause of its own
+            raise HandlerFailed(event.event_id, name, line, None, str(error), error) from None
 
 
 async def _in_own_task(

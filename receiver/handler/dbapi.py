@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from weakref import WeakKeyDictionary
@@ -18,7 +19,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
 from receiver.handler import timestamps, values
-from receiver.handler.guard import ENDS, Guard, NotAllowed
+from receiver.handler.guard import ENDS, Guard, NotAllowed, Savepoint
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,6 +29,9 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
+
+INSIDE: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
+"""The open savepoints that the running code has set, or has inherited from the code that started it."""
 
 _tables: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
 """For one transaction only, so that a migration of the user's tables needs no restart."""
@@ -110,21 +114,19 @@ class GuardedConnection(PoolProxiedConnection):
     def send(self, sql: str) -> Result:
         """Send a final text. Raises NotAllowed, the driver's errors, and StatementFailed after a fatal one."""
         if not self.ended:
-            try:
-                self.guard.check(sql)
-            except NotAllowed as refusal:
-                self.fail(refusal)
-                raise
             if self.on_loop:
-                result = await_only(self._send(sql))
+                sent = await_only(self._send(sql))
             else:
-                result = asyncio.run_coroutine_threadsafe(self._send_for_thread(sql), self.loop).result()
-            if result is not None:
+                sent = asyncio.run_coroutine_threadsafe(self._send_for_thread(sql), self.loop).result()
+            if sent is not None:
+                result, savepoint = sent
+                if savepoint is not None:
+                    INSIDE.set((*(one for one in INSIDE.get() if not one.released), savepoint))
                 return result
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
-    async def _send_for_thread(self, sql: str) -> Result | None:
+    async def _send_for_thread(self, sql: str) -> tuple[Result, Savepoint | None] | None:
         task = asyncio.current_task()
         assert task is not None
         self._for_threads.add(task)
@@ -133,18 +135,24 @@ class GuardedConnection(PoolProxiedConnection):
         finally:
             self._for_threads.discard(task)
 
-    async def _send(self, sql: str) -> Result | None:
+    async def _send(self, sql: str) -> tuple[Result, Savepoint | None] | None:
         """Return None if the call has ended before the statement's turn."""
         self._running += 1
         try:
             async with self._turn:
                 if self.ended:
                     return None
+                try:
+                    savepoint = self.guard.check(sql, INSIDE.get())
+                except NotAllowed as refusal:
+                    self.fail(refusal)
+                    raise
+                self._transaction.written |= self.guard.written
                 data = (await self._with_moments(sql) if timestamps.MARK in sql else sql).encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")
-                return await self._transaction.run_as_application(data)
+                return await self._transaction.run_as_application(data), savepoint
         finally:
             self._running -= 1
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from sqlalchemy.util import greenlet_spawn
@@ -71,7 +73,11 @@ class Function:
         """Call it, await what it returns, and flush its session. Raises what it raises. Safe to cancel."""
         argument = events if self.batch else events[0]
         if self._plain or in_a_thread:
-            result = await in_thread(partial(self._run_plain, call, argument))
+            try:
+                result = await in_thread(partial(self._run_plain, call, argument))
+            except asyncio.CancelledError:
+                self._plain = True  # it blocks, and would never have time for two calls
+                raise
             self._plain = self._plain or not functions.is_awaitable(result)
         elif self._plain is None:
             result = self._try_on_loop(call, argument)
@@ -79,9 +85,12 @@ class Function:
             result = self._function(call.transaction, argument)
         # An async function that returns a coroutine has forgotten its `await`.
         while functions.is_awaitable(result) and not functions.was_awaited(result):
+            frame = getattr(result, "cr_frame", None)
             result = await result
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            call.dbapi.refuse("the handler returned a generator, which nobody runs")
+            # The traceback of a caught exception can keep the variables alive, and `watch` would see them too late.
+            call.coroutines += () if frame is None else _coroutines_in(frame.f_locals.values(), but=result)
+        if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
+            call.dbapi.refuse("the handler returned an iterator, which nobody runs")
         if call.must_flush:
             await greenlet_spawn(call.flush)
 
@@ -99,3 +108,14 @@ class Function:
             raise NeedsThread
         self._plain = False
         return result
+
+
+def _coroutines_in(values: Iterable[Any], *, but: object) -> list[CoroutineType[Any, Any, Any]]:
+    """Return the coroutines among some variables, and those of lists that begin with one."""
+    found = []
+    for value in values:
+        if type(value) is CoroutineType:
+            found.append(value)
+        elif type(value) in {list, tuple} and value and type(value[0]) is CoroutineType:
+            found += [one for one in value if type(one) is CoroutineType]
+    return [one for one in found if one is not but]

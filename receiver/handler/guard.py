@@ -8,11 +8,12 @@ Functions and triggers need no check, because MySQL does not let them end a tran
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
 _CHANGES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
 _ALLOWED: Final = frozenset(
@@ -36,6 +37,10 @@ _SAVEPOINT: Final = re.compile(
 )
 _WRITES: Final = frozenset({*_CHANGES, "CALL", "LOAD", "TRUNCATE"})
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
+_TARGET: Final = re.compile(
+    rf"(?:{'|'.join(_CHANGES)})(?:\s+(?:LOW_PRIORITY|HIGH_PRIORITY|QUICK|IGNORE|INTO|FROM)\b)*"
+    r"\s*(?:`?\w+`?\.)?`?(?P<table>\w+)"
+)
 _FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -45,6 +50,16 @@ _PLAIN_VERSIONED: Final = re.compile(r"/\*![\w\s]*\*/")
 
 class NotAllowed(ValueError):
     """A handler may not do this. The message is a fixed text, without any part of a statement."""
+
+
+@dataclass(slots=True, eq=False)
+class Savepoint:
+    """`unflushed` is as it was at the start. It is `shared` once a task or thread outside of it has written."""
+
+    unflushed: frozenset[int] | None
+    shared: bool = False
+    released: bool = False
+    rollbacks: int = 0
 
 
 class Guard:
@@ -57,12 +72,17 @@ class Guard:
     def __init__(self, sql_mode: str) -> None:
         self.opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
         self.unflushed: Callable[[], frozenset[int] | None] = frozenset
-        self._savepoints: dict[str, frozenset[int] | None] = {}
+        self._savepoints: dict[str, Savepoint] = {}
+        self.written: set[str] = set()
+        """In upper case, the first table that each write names."""
         self._variables: set[str] = set()
         self._locks = False
 
-    def check(self, sql: str) -> None:
-        """Raise NotAllowed unless `sql` is one statement that leaves the transaction and other events alone."""
+    def check(self, sql: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
+        """Raise NotAllowed unless `sql` is one statement that leaves the transaction and other events alone.
+
+        `inside` are the savepoints that the sender has set or inherited. Return the one that this statement sets.
+        """
         code = self.opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
@@ -70,26 +90,44 @@ class Guard:
             raise NotAllowed("a file cannot be rolled back: write a row instead")
         first = found[1] if (found := _FIRST_WORD.match(code)) else ""
         if first in _ALLOWED or (first == "SET" and _sets_user_variables(code)):
-            self._locks |= "GET_LOCK" in code
-            if "@" in code:
-                quoted = self.opaque.pattern
-                self._variables.update(
-                    re.findall(rf"@@|(@(?:[\w$.]+|(?=['\"`])(?:{quoted})))|{quoted}", sql, re.DOTALL)
-                )
-            return
-        savepoint = _SAVEPOINT.fullmatch(code)
-        if savepoint is None:
-            if first in _REASONS:
-                raise NotAllowed(f"{first} is refused, because {_REASONS[first]}")
-            raise NotAllowed(f"a statement must be a query, {', '.join(_CHANGES)}, or about a savepoint")
-        if savepoint["new"]:
-            self._savepoints[savepoint["name"]] = self.unflushed()
-        elif savepoint["name"] not in self._savepoints:
+            self._note(sql, code)
+            if _writes(code):
+                for one in self._savepoints.values():
+                    one.shared |= one not in inside
+            return None
+        if savepoint := _SAVEPOINT.fullmatch(code):
+            return self._follow(savepoint)
+        if first in _REASONS:
+            raise NotAllowed(f"{first} is refused, because {_REASONS[first]}")
+        raise NotAllowed(f"a statement must be a query, {', '.join(_CHANGES)}, or about a savepoint")
+
+    def _note(self, sql: str, code: str) -> None:
+        self._locks |= "GET_LOCK" in code
+        if target := _TARGET.match(code):
+            self.written.add(target["table"])
+        if "@" in code:
+            quoted = self.opaque.pattern
+            variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
+            self._variables.update(re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL))
+
+    def _follow(self, statement: re.Match[str]) -> Savepoint | None:
+        name = statement["name"]
+        if statement["new"]:
+            self._savepoints[name] = Savepoint(self.unflushed())
+            return self._savepoints[name]
+        if (savepoint := self._savepoints.get(name)) is None:
             # Events share a transaction, so this could undo the rows of an earlier one.
             raise NotAllowed("the savepoint was not set for this event")
-        elif savepoint["back"] and self._savepoints[savepoint["name"]] not in {None, self.unflushed()}:
+        if not statement["back"]:
+            self._savepoints.pop(name).released = True
+        elif savepoint.shared:
+            raise NotAllowed("a savepoint would undo the write of another task or thread: run them one after the other")
+        elif savepoint.unflushed not in {None, self.unflushed()}:
             # The session would write a change from inside the savepoint later, or has lost one from before it.
             raise NotAllowed("the session does not know of this savepoint: use transaction.session.begin_nested()")
+        else:
+            savepoint.rollbacks += 1
+        return None
 
     def resets(self) -> Iterator[str]:
         """Yield the statements that remove the @variables and named locks of the checked statements."""
@@ -101,7 +139,10 @@ class Guard:
 
 def writes(sql: str) -> bool:
     """Whether a statement can change rows."""
-    code = _opaque(backslashes=True, ansi=False).sub(" ", sql).upper()
+    return _writes(_opaque(backslashes=True, ansi=False).sub(" ", sql).upper())
+
+
+def _writes(code: str) -> bool:
     first = found[1] if (found := _FIRST_WORD.match(code)) else ""
     return first in _WRITES or (first == "WITH" and _WITH_WRITES.search(code) is not None)
 

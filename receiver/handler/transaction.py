@@ -39,6 +39,9 @@ Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 CURRENT: Final[ContextVar[Call | None]] = ContextVar("receiver_call", default=None)
 """The call to which the running code belongs. The tasks that it starts inherit this."""
 
+HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
+"""Without `await`, these coroutines lose no row, and handlers that were written for 0.2.0 may lack it."""
+
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
 """A listener of a flush can make new changes. `Session.commit` flushes this often."""
@@ -196,7 +199,7 @@ class Call:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
         await self.dbapi.end()
         for coroutine in self.coroutines:
-            if getcoroutinestate(coroutine) == CORO_CREATED:
+            if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ not in HARMLESS:
                 self.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
                 coroutine.close()
         for action in self.at_end:

@@ -21,20 +21,16 @@ from orbit.runtime.exceptions import line_among
 from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, writes
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.transaction import CURRENT, SyncTransaction, Transaction, call_of
+from receiver.handler.transaction import CURRENT, HARMLESS, SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import CoroutineType, FrameType
 
+    from receiver.handler.function import Function
     from receiver.handler.transaction import Call
 
-_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Without `await`, these lose no row, and handlers that were written for 0.2.0 may lack it."""
-_OUTSIDE: Final = (
-    "a write through another connection would not commit with the event: use `transaction`, or add"
-    ' "receiver.django" to INSTALLED_APPS'
-)
+_OUTSIDE: Final = "a write through another connection would not commit with the event: use the handler's transaction"
 
 
 def watch() -> None:
@@ -45,10 +41,12 @@ def watch() -> None:
         _watch_django()
 
 
-def late_write(call: Call) -> None:
+def late_write(call: Call, function: Function) -> None:
     """Report that the running code has used the transaction of an event that did not wait for it."""
     if call.succeeded:
-        call.report(Mistake(Kind.LATE_WRITE, _line(call)))
+        line = _line(call)
+        # The thread of Django's async methods has no line of the user.
+        call.report(Mistake(Kind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
 
 
 @cache
@@ -62,7 +60,7 @@ def _watch_awaits() -> None:
         arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
         given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
         call = given[0] if given else CURRENT.get()
-        if call is None or coroutine.__qualname__ in _HARMLESS or (call.dbapi.ended and not given):
+        if call is None or coroutine.__qualname__ in HARMLESS or (call.dbapi.ended and not given):
             warn(coroutine)
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
@@ -41,8 +40,6 @@ SHORT_TRY_S: Final = 0.05
 """MySQL waits at least a second for a lock, so only the client can give up sooner."""
 COMMIT_S: Final = 0.25
 """The handler must leave so much of the transaction's time."""
-AFTER_COMMIT_S: Final = 5.0
-"""The acknowledgement waits at most so long for the callbacks of a transaction."""
 ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
@@ -66,7 +63,7 @@ class OnResult(Protocol):
         """Make one call, and return what must run after the COMMIT. Raises HandlerFailed and StatementFailed."""
 
     async def after_commit(self, callbacks: Sequence[Callback]) -> None:
-        """Run these. Raises nothing. If this is cancelled, they go on."""
+        """Run these. Raises nothing. Safe to cancel."""
 
 
 class Calls:
@@ -121,9 +118,7 @@ class Calls:
     async def _after_commit(self) -> None:
         if self._callbacks:
             begun = self._now()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(AFTER_COMMIT_S):
-                    await self._on_result.after_commit(self._callbacks)
+            await self._on_result.after_commit(self._callbacks)
             self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
 
     async def call(self, transaction: Transaction, events: Sequence[Event]) -> None:

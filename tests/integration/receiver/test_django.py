@@ -69,6 +69,7 @@ async def variables(site, dsn, tmp_path, node, credentials, api):
 
 async def test_the_sites_own_tests_pass(site):
     assert "Ran 11 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
+    assert "consume" in await manage("help", "receiver", variables=site)
 
 
 async def test_each_result_has_one_row_although_the_receiver_is_killed(dsn, variables, api, platform_dsn):
@@ -102,6 +103,10 @@ async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, vari
 
     await cancelled_task(api)
     variables |= {"SITE_WITHOUT_APP": "1", "ORBIT_RECEIVER_DSN": dsn.render()}
+    async with SiteProcess("consume", variables=variables, module=None) as process:
+        assert (await process.ended())[0] == 2
+    assert "INSTALLED_APPS" in process.noise[0]
+
     variables["RECEIVER_HANDLER"] = f"{SITE}.without_app:on_async_result"
     async with SiteProcess("consume", variables=variables, module=None) as process:
         lines = await process.logged(message("handler mistake"), count=2)

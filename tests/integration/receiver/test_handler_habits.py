@@ -65,10 +65,17 @@ async def test_a_coroutine_that_nobody_awaits_fails_its_event_whatever_the_filte
     def plain(tx, _):
         write(tx)
 
+    async def kept_alive(tx, _):
+        _unused = [save(tx.session)]
+        try:
+            raise LookupError
+        except LookupError as error:
+            _cycle = error
+
     async def generates(tx, _):
         return (write(tx, name) for name in "ab")
 
-    for handler in (bare, assigned, listed, plain, generates):
+    for handler in (bare, assigned, listed, plain, kept_alive, generates):
         with warnings.catch_warnings(action="ignore"), pytest.raises(HandlerFailed, match="NotAllowed") as failed:
             await apply(lane, handler)
         assert failed.value.line.startswith(f"{__file__}:")
@@ -117,7 +124,7 @@ async def test_a_savepoint_undoes_the_statements_of_every_object(receiver, lane,
         with suppress(LookupError):
             async with getattr(getattr(tx, owner), method)():
                 await tx.execute(add("execute"))
-                await tx.connection.execute(add("connection"))
+                await asyncio.gather(tx.connection.execute(add("connection")), tx.execute(add("task")))
                 await tx.session.execute(add("session"))
                 raise LookupError
         await write(tx)
@@ -143,6 +150,26 @@ async def test_a_savepoint_that_the_session_does_not_know_neither_keeps_nor_lose
     for handler in (added_inside, flushed_inside):
         with pytest.raises(HandlerFailed, match=r"session\.begin_nested"):
             await apply(lane, handler)
+    assert await receiver.inbox() == []
+
+
+async def test_a_savepoint_does_not_undo_the_write_of_a_task_beside_it(receiver, lane):
+    begun, written = asyncio.Event(), asyncio.Event()
+
+    async def optional(tx):
+        with suppress(Exception):
+            async with tx.session.begin_nested():
+                begun.set()
+                await written.wait()
+                raise LookupError
+
+    async def needed(tx):
+        await begun.wait()
+        await write(tx)
+        written.set()
+
+    with pytest.raises(HandlerFailed, match="another task"):
+        await apply(lane, lambda tx, _: asyncio.gather(optional(tx), needed(tx)))
     assert await receiver.inbox() == []
 
 

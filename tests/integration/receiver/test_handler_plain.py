@@ -94,7 +94,8 @@ async def test_when_its_time_is_over_its_connection_is_taken(receiver, lane, whe
     await (until(begun.is_set) if where == "in Python" else eventually(lambda: receiver.sql(sleeping), bool))
     # The limit of the whole transaction has about the same length, but ends a moment later.
     limits = [one.handle for one in asyncio.get_running_loop().timers() if one.lasts(BUDGET_S)]
-    min(limits, key=lambda one: one.when())._run()
+    (limit := min(limits, key=lambda one: one.when()))._run()
+    limit.cancel()
     with pytest.raises(HandlerFailed, match="TimeoutError") as failed:
         await applying
     assert failed.value.line == f"{__file__}:{handler.__code__.co_firstlineno + 4}"

@@ -32,7 +32,7 @@ async def test_results_go_to_the_function_of_their_type_and_state(receiver, lane
     events = [event_of(n, key=str(n), handler=name, event_type=f"task.{end}") for n, (name, end) in enumerate(kinds)]
     outcomes = await apply_together(receiver, results, events)
     assert [isinstance(one, HandlerFailed) for one in outcomes] == [False] * 4 + [True] * 2
-    assert outcomes[-1].signature.startswith(f"NoRoute at {__file__}:")
+    assert outcomes[4].signature.startswith(f"NoRoute(unknown) at {__file__}:")
     assert await notes(receiver) == {"paid 0", "failed 1"}
 
     results.on("*")(paid)

@@ -26,6 +26,10 @@ class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
             os.environ.pop(name, None)
         launch.receiver()
 
+    def print_help(self, prog_name: str, subcommand: str) -> NoReturn:
+        """Answer `manage.py help receiver`."""
+        self.run_from_argv([prog_name, subcommand, "--help"])
+
     def create_parser(self, *_: object, **__: object) -> NoReturn:
         """Refuse `call_command`, because the command takes over the signals and ends the process."""
         raise CommandError("run `manage.py receiver --help`; inside a program, use receiver.Receiver")

@@ -101,9 +101,16 @@ class Handlers(TransactionTestCase):
                     tx.execute("UPDATE shop_thing SET name = 'undone' WHERE name = 'signal'")
                     transaction.on_commit(lambda: make("never"))
                     mistake()
+            with suppress(LookupError), tx.session.begin_nested():
+                transaction.on_commit(lambda: make("never either"))
+                raise LookupError
+            with transaction.atomic():
+                make("on purpose")
+                transaction.set_rollback(True)
+            transaction.on_commit(lambda: make("after"))
 
         apply_sync(handler, make_event())
-        assert names() == {"signal", "echo"}
+        assert names() == {"signal", "echo", "after"}
 
     def test_what_would_store_a_part_fails_the_event(self):
         def caught(_):
@@ -115,6 +122,7 @@ class Handlers(TransactionTestCase):
             Thing.objects.acreate(name="lost")
 
         self.assertRaises(IntegrityError, run, caught)
+        self.assertRaises(IntegrityError, run, transaction.atomic(caught))
         self.assertRaises(NotAllowed, run, lambda _: (make("a"), transaction.set_rollback(True)))
         self.assertRaises(NotAllowed, run, lambda _: (make("a"), connection.cursor().execute("COMMIT")))
         self.assertRaises(transaction.TransactionManagementError, run, lambda _: (make("a"), transaction.commit()))
