@@ -24,7 +24,7 @@ from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
-from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
+from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.http.schedules import (
     CatchUp,
     DeclareSchedule,
@@ -182,9 +182,11 @@ __all__ = [
     "Receipt",
     "RecoverySafety",
     "Refused",
+    "RemovedEvents",
     "ReplayEntry",
     "ReplayPage",
     "ReplaySource",
+    "Replayed",
     "Resolution",
     "ResolveTask",
     "RetryLater",

@@ -16,7 +16,7 @@ from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
-from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
+from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -356,6 +356,15 @@ class OrbitClient(ScheduleMethods):
         """Return the frozen texts of as many of the first events as fit into one answer. Safe to repeat."""
         path = f"{_subscription(subscription_id)}/events/read"
         return await self._http.call("POST", path, EventTexts, body=ReadEvents(event_ids=list(event_ids)))
+
+    async def note_replayed(self, subscription_id: str, event_ids: Iterable[str]) -> Replayed:
+        """Record events from before the subscription as acknowledged. Safe to repeat."""
+        path = f"{_subscription(subscription_id)}/events/replayed"
+        return await self._http.call("POST", path, Replayed, body=ReadEvents(event_ids=list(event_ids)))
+
+    async def list_removed(self, subscription_id: str) -> RemovedEvents:
+        """Return the last acknowledged events that retention has removed. Safe to repeat."""
+        return await self._http.call("GET", f"{_subscription(subscription_id)}/removed", RemovedEvents)
 
     async def list_acknowledged(self, subscription_id: str, since: Checkpoint | None = None) -> AcknowledgedPage:
         """Return one page of the events acknowledged `since` an earlier `checkpoint` or `next`. Safe to repeat."""

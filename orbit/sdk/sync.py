@@ -208,6 +208,8 @@ class OrbitClient:
     list_replay = _blocking(_Client.list_replay)
     read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
+    note_replayed = _blocking(_Client.note_replayed)
+    list_removed = _blocking(_Client.list_removed)
     list_acknowledged = _blocking(_Client.list_acknowledged)
     list_failures = _blocking(_Client.list_failures)
     retry_failed = _blocking(_Client.retry_failed)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -16,11 +14,9 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from receiver.commands.run import say, with_settings
 from receiver.consume.run import find_subscription
-from receiver.inbox.state import note_pruned
 from receiver.settings import load_consume
 from receiver.setup.binding import OLDER_NODE, rebind
-from receiver.setup.probe import Probe
-from receiver.setup.startup import CALL_S, check_at_start
+from receiver.setup.startup import check_at_start
 
 if TYPE_CHECKING:
     from orbit.sdk import Binding
@@ -40,21 +36,22 @@ async def bind(settings: ConsumeSettings) -> None:
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-bind") as lane,
     ):
-        before = (await find_subscription(client, settings)).binding
+        subscription = await find_subscription(client, settings)
         await check_at_start(lane)
-        others = await Probe(lane, **settings.for_store).other_names()
-        bound = await rebind(client, lane, settings)
-        if before is not UNSET and before.handler and before.name in others:
-            # The new name's inbox is empty, but the user's tables are not. A repair would double their rows.
-            await lane.run(partial(note_pruned, scope=settings.scope, until=datetime.now(UTC)), budget_s=CALL_S)
-            say(f"earlier results were handled as {before.name}; a replay skips them like pruned ones")
-    if bound is None:
+        after = await rebind(client, lane, settings, subscription)
+    if after is None or after.binding is UNSET:
         say(f"{OLDER_NODE}; the database has only recorded whether there is a handler")
         return
+    before, bound = subscription.binding, after.binding
     write_lines(_line(bound))
     if before is not UNSET and before != bound:
         say(f"before: {_line(before)}")
-        if before.database_id != bound.database_id:
+        if before.handler and before.name != bound.name:
+            say(f"your handler does not get the results again that this database has stored as {before.name}")
+            if after.earlier_names is UNSET:
+                say("this Orbit does not remember that name: do not restore a backup from before this command")
+        same_rows = before.name != bound.name and before.location == bound.location and before.handler
+        if before.database_id != bound.database_id and not same_rows:
             say("this is another inbox: an event that is delivered again or replayed reaches your handler again")
 
 

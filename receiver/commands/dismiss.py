@@ -1,4 +1,4 @@
-"""`receiver dismiss`: a person has dealt with the mistakes of the handler."""
+"""`receiver dismiss`: a person has dealt with what cannot be repaired by a command."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ import click
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
+from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
 from receiver.observe import mistakes
+from receiver.repair.loss.gone import Gone
 from receiver.settings import load_consume
 
 if TYPE_CHECKING:
@@ -22,14 +24,20 @@ if TYPE_CHECKING:
 @click.command(epilog=examples("receiver dismiss"))
 @with_settings(load_consume)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Stop reporting the handler's past mistakes.
+    """Stop reporting the handler's past mistakes, and lost results.
 
-    `receiver status` reports a write that was not part of its event's transaction until you run this, because rows may
-    be doubled or missing. If the handler makes the mistake again, it is reported again.
+    Until you run this, `receiver status` reports a write that was not part of its event's transaction, and lost results
+    that Orbit no longer has, because your rows may be doubled or missing. What happens again is reported again.
     """
     configure_logging("WARNING")
-    async with Lane(settings.dsn, name="receiver-dismiss") as lane:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-dismiss") as lane,
+    ):
+        gone = await Gone(client, lane, settings.scope, settings.subscription_id).dismiss()
         found = await mistakes.dismiss(lane, settings)
+    if gone:
+        say(f"at least {len(gone)} lost results")
     for one in found:
         say(printable(one.mistake.title))
-    write_lines(f"dismissed={len(found)}")
+    write_lines(f"dismissed={len(found) + bool(gone)}")

@@ -131,7 +131,12 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         starts &= check.state is not State.FAILED
         yield check
     if settings is not None and starts:
-        _, found, _ = await survey(settings, None)
+        facts, found, silent = await survey(settings, None)
+        for reason in silent:
+            yield Check(state=State.WARNING, check="events", detail=f"not checked: {reason}")
+        if until := facts.get("not_compared_until"):
+            detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
+            yield Check(state=State.WARNING if "gone_at_least" in facts else State.OK, check="events", detail=detail)
         for one in found:
             name = "subscription" if one.source == "Orbit" else "events"
             yield Check(state=State.WARNING, check=name, detail=one.title, advice=one.todo)

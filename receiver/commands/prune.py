@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
 import click
+from msgspec import UNSET
 
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
@@ -14,6 +15,7 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
+from receiver.repair.loss.gone import Gone
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.verify.reading import Reader
@@ -76,6 +78,8 @@ async def _prune(
 ) -> Pruned:
     async with OrbitClient(settings.url, settings.credentials) as client:
         horizon = await read_horizon(client)
+        if whole_tasks and not dry_run:
+            await _note_losses(client, settings)
     async with Reader(dsn) as reader:
         length = await reader.size()
     with progress("pruning", length) as shown:
@@ -93,3 +97,11 @@ async def _prune(
             if whole_tasks:
                 return await pruner.tasks(before, dry_run=dry_run)
             return await pruner.results(before, without=horizon.given, dry_run=dry_run)
+
+
+async def _note_losses(client: OrbitClient, settings: Settings) -> None:
+    """Afterwards, an old event that a restore has lost would look like a pruned one."""
+    async with Lane(settings.dsn, name="receiver-prune-check") as lane:
+        for one in (await client.list_subscriptions()).subscriptions:
+            if one.binding is not UNSET and one.binding.name == settings.consumer_name:
+                await Gone(client, lane, settings.scope, one.subscription_id).note()

@@ -13,10 +13,20 @@ import msgspec
 
 from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.replay import READ_MAX
 from orbit.protocol.json.values import format_time
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import DeliveryState, HTTPError, Limits, OrbitClient, OrbitError, TransportError, new_operation_key
+from orbit.sdk import (
+    DeliveryState,
+    HTTPError,
+    Limits,
+    OrbitClient,
+    OrbitError,
+    Subscription,
+    TransportError,
+    new_operation_key,
+)
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, shown, word
@@ -35,6 +45,7 @@ from receiver.quarantine.rows import Quarantine, State
 from receiver.repair.loss.frozen import frozen
 from receiver.settings import load, load_consume
 from receiver.setup.binding import check_binding
+from receiver.setup.names import names_of
 from receiver.setup.startup import check_again, check_at_start
 
 if TYPE_CHECKING:
@@ -136,8 +147,9 @@ async def retry(
     stored = set()
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
-        await _check_binding(lane, settings)
+        subscription = await _check_binding(lane, settings)
         store, rows = Store(lane, **settings.for_store), Quarantine(lane, **settings.scope)
+        store.earlier_names = (await names_of(lane, settings.scope, subscription)).others
         entries = [] if delivery_ids else reversed(await rows.entries())
         states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
         states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)
@@ -148,9 +160,12 @@ async def retry(
             elif "reason" not in (result := await _try(store, rows, delivery_id)):
                 stored.add(delivery_id)
             out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        earlier = [one.delivery_id for one in await rows.entries() if one.event_id == one.delivery_id in stored]
     if stored:
         later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
         await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
+        if earlier:
+            await ask_orbit(partial(_note_replayed, stored=earlier), "Orbit has not recorded the replayed events")
     if stored != set(chosen):
         raise SystemExit(FAILURE)
 
@@ -262,15 +277,23 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
     write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
 
-async def _check_binding(lane: Lane, settings: ConsumeSettings) -> None:
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await check_binding(client, lane, settings)
+            return await client.get_subscription(settings.subscription_id)
     except (TransportError, HTTPError) as error:
         if isinstance(error, HTTPError) and error.status not in NOT_AVAILABLE:
             raise
         # A repair must not wait for Orbit. The events were delivered to this name and database, which has them.
         await check_binding(None, lane, settings)
+        return None
+
+
+async def _note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
+    """Tell Orbit of events from before the subscription. The quarantine has their own ids in place of deliveries'."""
+    for start in range(0, len(stored), READ_MAX):
+        await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
 
 
 async def _redeliver(

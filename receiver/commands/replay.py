@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import re
+from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 from msgspec import UNSET
 
 from orbit.mysql.lane import Lane
+from orbit.page.words import span
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
@@ -21,10 +24,13 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_settings, run, say
 from receiver.consume.run import find_subscription
+from receiver.inbox import state
+from receiver.repair.loss.gone import Gone
 from receiver.repair.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure
 from receiver.setup.binding import BindingRefused, bind, check_binding
 from receiver.setup.probe import Probe
+from receiver.setup.recreated import declare_over
 from receiver.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
@@ -33,17 +39,28 @@ if TYPE_CHECKING:
 _AGO: Final = Duration(timedelta(0), timedelta(days=36500))
 
 
+_TIME: Final = re.compile(r"(?P<date>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d?))(?:[T _](?P<time>\d.*)| ?(?P<zone>Z|[+-].+))?")
+_CLOCKS_DIFFER: Final = timedelta(minutes=1)
+
+
 class _Since(click.ParamType[datetime]):
     name = "time"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
         with suppress(click.BadParameter, OverflowError):
             return datetime.now(UTC) - _AGO.convert(value, param, ctx)
+        # `fromisoformat` alone takes any character between date and time, also a digit or the sign of an offset.
+        parts = _TIME.fullmatch(value.strip().upper().removesuffix("UTC").rstrip())
         try:
-            time = datetime.fromisoformat(value.strip().upper().removesuffix("UTC").rstrip())
-            return time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
+            time = datetime.fromisoformat(
+                f"{parts['date']}T{parts['time'] or '00'}{parts['zone'] or ''}" if parts else ""
+            )
+            time = time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
         except (ValueError, OverflowError):
             self.fail("must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h", param, ctx)
+        if time > datetime.now(UTC) + _CLOCKS_DIFFER:
+            self.fail(f"{format_time(time)} is in the future; without an offset, a time is in UTC", param, ctx)
+        return time
 
 
 @click.command(epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"))
@@ -67,6 +84,8 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     settings = read_settings(load_consume)
     warn_of_exposure(settings.dsn)
     collect_less_often()
+    if since is not None:
+        say(f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago")
     # Earlier events first: they have the lower versions.
     sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
     done = run(_replay(settings, [Selection(one, since, task_id) for one in sources], dry_run=dry_run))
@@ -86,9 +105,14 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
 
 
 async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry_run: bool) -> Replayed:
-    async with OrbitClient(settings.url, settings.credentials) as client, replaying(client, settings) as work:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-replay-check") as lane,
+        AsyncExitStack() as stack,
+    ):
         subscription = await find_subscription(client, settings)
-        await _check_database(client, settings, subscription, dry_run=dry_run)
+        await _check_database(client, lane, settings, subscription, dry_run=dry_run)
+        work = await stack.enter_async_context(replaying(client, settings))
         pages = {}
         for selection in selections:
             try:
@@ -100,6 +124,13 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
         with progress("replaying", sum(page.total or 0 for page in pages.values())) as shown:
             for selection, page in pages.items():
                 await work.run(selection, page, dry_run=dry_run, progress=shown)
+        if not dry_run:
+            for selection in pages:
+                if selection.source is ReplaySource.EARLIER and not await work.note_earlier(selection):
+                    say("this Orbit cannot record results from before the subscription: replay again after a restore")
+            await Gone(client, lane, settings.scope, settings.subscription_id).note()
+            if await state.usable(lane) is None:
+                await lane.run(partial(declare_over, scope=settings.scope), budget_s=state.CALL_S)
     source, since, task_id = selections[0]
     if source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")
@@ -110,20 +141,19 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
 
 
 async def _check_database(
-    client: OrbitClient, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
 ) -> None:
-    async with Lane(settings.dsn, name="receiver-replay-check") as lane:
-        probe = Probe(lane, **settings.for_store)
-        for check in probe.checks().values():
-            await check()
-        if subscription.binding is UNSET and (others := await probe.other_names()):
-            # Nothing else would notice a forgotten name, and the handler would get every result again.
-            acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
-            if acknowledged.deliveries:
-                raise BindingRefused(
-                    f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name};"
-                    " correct RECEIVER_NAME, or confirm it with: receiver bind"
-                )
-        await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
-        if settings.handler is not None:
-            await check_handler_tables(lane)
+    probe = Probe(lane, **settings.for_store)
+    for check in probe.checks().values():
+        await check()
+    if subscription.binding is UNSET and (others := await probe.other_names()):
+        # Nothing else would notice a forgotten name, and the handler would get every result again.
+        acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
+        if acknowledged.deliveries:
+            raise BindingRefused(
+                f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name};"
+                " correct RECEIVER_NAME, or confirm it with: receiver bind"
+            )
+    await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
+    if settings.handler is not None:
+        await check_handler_tables(lane)

@@ -45,7 +45,8 @@ def reprocess(name: str, function: str) -> None:
     Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
     event and run. After an interruption or a failure, the same command goes on. Receivers can run meanwhile.
 
-    This is for one RECEIVER_NAME and queue. It has the settings of `receiver consume`, but does not ask Orbit.
+    This is for one RECEIVER_NAME, with its earlier names, and one queue. It has the settings of
+    `receiver consume`, but does not ask Orbit.
     """
     settings = read_settings(load)
     details = read_settings(wants_details)
@@ -59,6 +60,11 @@ def reprocess(name: str, function: str) -> None:
     write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
     if done.pruned:
         say(f"results that `receiver prune` has removed, and the function did not get: {done.pruned}")
+    if done.twice:
+        say(
+            f"{done.twice} of the processed results arrived during the run, so the receiver's handler has had them too;"
+            " if both add to the same number, it is too high"
+        )
     if not done.events:
         say(f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials")
 
@@ -88,7 +94,7 @@ async def _finish(work: Run, index: Index, size: int) -> Position:
         say("this run had already finished; to start again, give --run another name")
         return position
     with progress("reading", size) as shown:
-        await work.read_inbox(position.begun, shown)
+        await work.read_inbox(position, shown)
     with progress("reprocessing", index.count(position.after)) as shown:
         while True:
             before, position = position, await work.step()

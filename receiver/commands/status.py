@@ -66,7 +66,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
 
     This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
     is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
-    have failed and are not stored; the quarantine only keeps the first 1,000.
+    have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
+    events up to `not_compared_until`, so of these it is only known whether the last ones are stored.
 
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
@@ -109,8 +110,9 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
             answered(read_backlog(client, settings.subscription_id, Quarantine(second, **settings.scope))),
         )
         loss: dict[str, Any] | str = {}
+        coverage: dict[str, Any] = {}
         if not isinstance(database, str) and not isinstance(backlog, str):
-            loss = await answered(_missing(LossCheck(client, lane, settings.scope, settings.subscription_id)))
+            loss = await answered(_missing(LossCheck(client, lane, settings.scope, settings.subscription_id), coverage))
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
     checks = found.pop(CHECKS, {})
     if isinstance(backlog, str):
@@ -133,13 +135,16 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         settings.subscription_id,
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
+        gone=coverage.get("gone_at_least", 0),
         storing=found.pop(STORING, False),
         mistakes=found.pop(MISTAKES, ()),
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
     ]
-    return found, wrong, silent
+    if "missing_unknown" in found:
+        silent.append(f"missing events: {found['missing_unknown']}")
+    return found | coverage, wrong, silent
 
 
 async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
@@ -215,10 +220,14 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
     return found
 
 
-async def _missing(check: LossCheck) -> dict[str, Any]:
-    """Compare now, so that the answer does not depend on a running receiver."""
+async def _missing(check: LossCheck, coverage: dict[str, Any]) -> dict[str, Any]:
+    """Compare now, so that the answer does not depend on a running receiver. `coverage` gets what Orbit has removed."""
     try:
         async with asyncio.timeout(COMPARE_S):
+            if until := await check.gone.removed_until():
+                coverage["not_compared_until"] = until
+            if gone := await check.gone.find():
+                coverage["gone_at_least"] = len(gone)
             return {"missing_at_least": len(await check.missing())}
     except NodeTooOld as error:
         return {"missing_unknown": str(error)}

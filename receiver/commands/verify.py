@@ -24,7 +24,7 @@ from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.settings import load_consume, load_dsn, warn_of_exposure
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Collection
 
     from orbit.mysql.dsn import DSN
     from receiver.repair.verify.rules import Refused
@@ -38,9 +38,17 @@ if TYPE_CHECKING:
     help="Also find results that Orbit does not deliver any more, but that are not stored, and views that"
     " disagree with Orbit. This needs the same settings as consume.",
 )
+@click.option(
+    "--ignore",
+    "ignored",
+    type=click.Choice([one.value for one in Problem]),
+    metavar="PROBLEM",
+    multiple=True,
+    help="Leave out a kind of problem that you have dealt with, such as two_ends. It can be repeated.",
+)
 @json_option
 @log_level_option
-def verify(*, platform: bool, as_json: bool) -> None:
+def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
     """Check all stored events and views.
 
     It prints one line for each problem, with the ids of the event and the task, and changes nothing. A refused event
@@ -51,16 +59,17 @@ def verify(*, platform: bool, as_json: bool) -> None:
     settings = read_settings(load_consume) if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_exposure(dsn)
-    if run(_verify(dsn, settings, as_json=as_json)):
+    if run(_verify(dsn, settings, ignored, as_json=as_json)):
         raise SystemExit(FAILURE)
 
 
-async def _verify(dsn: DSN, settings: ConsumeSettings | None, *, as_json: bool) -> int:
+async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collection[str], *, as_json: bool) -> int:
     begun = time.monotonic()
     found = 0
     async with Reader(dsn) as reader:
         with progress("checking", await reader.size()) as reader.progress:
-            async for scope, faults in _everything(reader, settings):
+            async for scope, every in _everything(reader, settings):
+                faults = [fault for fault in every if fault.problem not in ignored]
                 found += len(faults)
                 if faults:
                     clear_line()
@@ -86,6 +95,9 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
                 check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare(client, settings.subscription_id, reader, scope, check):
                     yield scope, faults
+                if until := await check.gone.removed_until():
+                    clear_line()
+                    say(f"Orbit has removed the events up to {until}, so only the last of them were compared")
 
 
 def _refused(one: Refused) -> Fault:

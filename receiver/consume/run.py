@@ -31,9 +31,12 @@ from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.loss.watch import LossWatch
 from receiver.repair.replay import replay_missing
-from receiver.setup.binding import admit, admit_without_handler, bind, check_binding
+from receiver.repair.verify.examine import consistent
+from receiver.repair.verify.rules import Scope
+from receiver.setup.admission import Admission, Refusal
+from receiver.setup.binding import admit, bind, check_binding
 from receiver.setup.probe import Probe
-from receiver.setup.startup import check_handler_tables
+from receiver.setup.startup import CALL_S, check_handler_tables
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -104,7 +107,7 @@ async def consume(
         await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
-        tally = Tally()
+        tally, admission = Tally(), Admission(settings)
         handler = DeliveryHandler(
             queue, tally, keeper.keep, name=settings.consumer_name, subscription_id=settings.subscription_id
         )
@@ -121,7 +124,8 @@ async def consume(
         loss = LossWatch(
             LossCheck(client, lanes, settings.scope, settings.subscription_id),
             lanes,
-            partial(_repair, client, lanes, settings) if settings.repairs else None,
+            partial(_repair, client, lanes, settings, admission) if settings.repairs else None,
+            partial(_pause_if_refused, admission, lanes, queue.health),
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(
@@ -142,7 +146,9 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        checked = await shutdown.unless(_check_both(client, settings, probe, store, lanes))
+        checked = await shutdown.unless(_check_both(client, settings, probe, admission, lanes))
+        for one in (store, probe.store):
+            admission.govern(one)
         if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -205,7 +211,7 @@ async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
 
 
 async def _check_both(
-    client: OrbitClient, settings: ConsumeSettings, probe: Probe, store: Store, lanes: LanePool
+    client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, lanes: LanePool
 ) -> None:
     subscription = await _reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
@@ -215,17 +221,32 @@ async def _check_both(
     if binding := await _reach_orbit(partial(bind, client, probe.lane, settings, subscription)):
         # A lane connects again without an outage, so each connection is checked.
         lanes.hosts.admit = partial(admit, binding, settings)
-        if settings.handler is None:
-            store.admit = probe.store.admit = partial(admit_without_handler, settings.scope)
-    if names := await probe.other_names():
+    await admission.prepare(probe.lane, subscription)
+    if not admission.names.others and (names := await probe.other_names()):
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
 
-async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> None:
+async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, admission: Admission) -> None:
     # The subscription may have been bound to another receiver since the start.
     await check_binding(client, lanes, settings)
-    await replay_missing(client, settings)
+    if settings.handler is None:
+        # Only our two tables matter, and their rows tell when both have gone back completely.
+        await lanes.read(admission.tables.look, budget_s=CALL_S)
+        if admission.tables.recreated() and not await consistent(settings.dsn, Scope(**settings.scope)):
+            _log.warning("replay waits for a restore")
+            return
+        admission.tables.accept()
+    await replay_missing(client, settings, admission)
+
+
+async def _pause_if_refused(admission: Admission, lanes: LanePool, health: Health) -> None:
+    """Without events, nothing else would notice it. Raises NotCommitted."""
+    try:
+        await lanes.read(admission.check, budget_s=CALL_S)
+    except Refusal as refusal:
+        health.failed(refusal)
+        raise
 
 
 async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:

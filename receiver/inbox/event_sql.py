@@ -15,6 +15,7 @@ _SMALL_ROW: Final = "event_id, IF(LENGTH(event) > $large, NULL, event), event_sh
 
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} {_THESE}")
+AMONG: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE}")
 # For MySQL, a text with a number that does not fit into a double is not JSON.
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
@@ -32,7 +33,8 @@ _GIVEN: Final = (
 COUNT_GIVEN: Final = sql(f"SELECT COUNT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM {_GIVEN}")
 MISSING: Final = sql(f"SELECT given.id FROM {_GIVEN} WHERE event_id IS NULL")
 
-PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT}")
+PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT} LOCK IN SHARE MODE")
+"""It waits for rows that are not committed yet, so it misses none that was stored before it began."""
 SMALL_PAGE: Final = sql(f"SELECT {_SMALL_ROW} FROM {_BY_ID} WHERE {_NEXT}")
 TASK_PAGE: Final = sql(
     f"SELECT {_SMALL_ROW} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT}"
@@ -68,14 +70,12 @@ STORED: Final = sql(
     f"{_SEARCH} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
 )
-# MySQL's JSON functions refuse numbers that a result may have. Members are sorted, so the event's own `key` is the
-# first in its text, and its `retry_of` and `task_id` are the last. Finding too much does no harm.
-RELATED: Final = sql(
+_SINCE: Final = (
     "SELECT /*+ INDEX(receiver_inbox by_time) */ event_id FROM receiver_inbox WHERE $scope AND accepted_at >= $since"
-    """ AND (SUBSTRING_INDEX(SUBSTRING(event, LOCATE('"key":"', event) + 7, 256), '"', 1) IN ($keys)"""
-    """ OR LEFT(SUBSTRING_INDEX(event, '"task_id":"', -1), 32) IN ($task_ids)"""
-    """ OR LEFT(SUBSTRING_INDEX(event, '"retry_of":"', -1), 32) IN ($task_ids))"""
 )
+SINCE: Final = sql(_SINCE)
+ALL_SINCE: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
+"""This one also waits for those that are not committed yet."""
 
 # Unlike MySQL's JSON functions, this reads only the beginning of a large event, and cannot fail an INSERT.
 _KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""

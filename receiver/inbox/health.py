@@ -16,7 +16,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 
@@ -51,6 +51,8 @@ class Health:
         """Since when each event is in doubt, by id and oldest first, on `time.monotonic()`."""
         self.outages = 0
         """How many have begun."""
+        self.reason = ""
+        """What a person must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
         self._doubts = 0
         self._last_doubt: tuple[Event, CommitUnconfirmed | NotCommitted] | None = None
@@ -76,6 +78,8 @@ class Health:
 
     def failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
         """Begin an outage. The first failure is logged, and stands for all that follow."""
+        if failure.kind is Kind.CONFIGURATION and failure.reason:
+            self.reason = failure.reason
         if not self.outage:
             facts = {"errno": failure.errno, "kind": str(failure.kind), "reason": failure.reason or None}
             _log.warning("database unavailable", **facts, paused=True)
@@ -125,7 +129,7 @@ class Health:
             self._probes += 1
             if await probe(None if self._last_doubt is None else self._last_doubt[0], self._probes):
                 break
-        self._doubts = 0
+        self._doubts, self.reason = 0, ""
         self._outage.clear()
         _log.info("database available again", probes=self._probes)
 

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 CALL_S: Final = 10.0
 
 _PRUNED_UNTIL: Final = "pruned_until"
+TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
+"""The same time. But `receiver bind` of 0.2.0 has set the other one too, while earlier events were still to come."""
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -63,20 +65,21 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
     return stored
 
 
-async def pruned_until(transaction: Transaction, scope: Mapping[str, str], *, lock: bool = False) -> datetime | None:
+async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
     """Return up to which event `prune --tasks` has removed rows, or None. The inbox no longer recognises these events.
 
     The time is an event's own `occurred_at`, so the clocks of the two databases need not agree.
     """
-    text = await read(transaction, scope, _PRUNED_UNTIL, lock=lock)
+    text = await read(transaction, scope, _PRUNED_UNTIL)
     return parse_time(text, _PRUNED_UNTIL) if text else None
 
 
 async def note_pruned(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
     """Move the time of `pruned_until` forward, never back."""
-    before = await pruned_until(transaction, scope, lock=True)
-    if before is None or before < until:
-        await write(transaction, scope, _PRUNED_UNTIL, format_time(until))
+    for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
+        before = await read(transaction, scope, name, lock=True)
+        if not before or parse_time(before, name) < until:
+            await write(transaction, scope, name, format_time(until))
 
 
 async def usable(lane: Lane | LanePool) -> str | None:

@@ -126,3 +126,10 @@ SELECT_VERSIONS: Final = compile_statement(
     .with_for_update()
 )
 """Read the version and last event id of views, and lock the rows until the transaction ends."""
+
+SELECT_EARLIER_VERSIONS: Final = Statement(
+    "SELECT task_id, task_version, last_event_id FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN (%s) AND queue_id = %s AND task_id IN (%s) ORDER BY task_version LOCK IN SHARE MODE",
+    ("names", "queue_id", "task_ids"),
+)
+"""The same under the receiver's earlier names. This waits for a COMMIT that was in doubt when the name changed."""

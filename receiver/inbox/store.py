@@ -18,13 +18,22 @@ from receiver.inbox.calls import Calls
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.schema import SHAPES
-from receiver.inbox.statements import ADVANCE_MANY, INSERT_MANY, MARK_STALE, NOT_NEWER, SELECT_MANY, SELECT_VERSIONS
+from receiver.inbox.statements import (
+    ADVANCE_MANY,
+    INSERT_MANY,
+    MARK_STALE,
+    NOT_NEWER,
+    SELECT_EARLIER_VERSIONS,
+    SELECT_MANY,
+    SELECT_VERSIONS,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter, Statement
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from receiver.inbox.calls import OnResult
@@ -47,14 +56,17 @@ Verdict: TypeAlias = "Applied | Exception"
 
 
 class _Conflicts(Exception):
-    """Has the VersionConflicts of a set. Raised in the transaction, so that the lane rolls it back."""
+    """Has the errors of refused events by their ids. Raised in the transaction, so that the lane rolls it back."""
 
 
 class Store:
     """The inbox and the views of one consumer of one queue. With a lane it allows one call at a time, with a pool many.
 
     `on_result` is called for each event that updates its task's view, after this. Its rows are committed or rolled back
-    together with the event. `admit` runs at the end of each transaction, and can refuse it with NotCommitted.
+    together with the event. It is not called for what it has had under one of the `earlier_names`.
+
+    `admit` runs at the end of each transaction. It returns errors for events that must not be stored, by their ids, and
+    can refuse the whole transaction with NotCommitted.
     """
 
     def __init__(
@@ -62,7 +74,8 @@ class Store:
     ) -> None:
         self._lane = lane
         self.on_result = on_result
-        self.admit: Callable[[Transaction], Awaitable[None]] | None = None
+        self.admit: Callable[[Transaction, list[Event]], Awaitable[Mapping[str, Exception]]] | None = None
+        self.earlier_names: Sequence[str] = ()
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         # For how many more groups duplicates, and stale events, are expected.
         self._looks = self._compares = 0
@@ -136,7 +149,7 @@ class Store:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
                 look, duplicates = True, duplicates + 1
             except _Conflicts as conflicts:
-                verdicts |= {one.event_id: one for one in conflicts.args}
+                verdicts |= conflicts.args[0]
             except NotCommitted as error:
                 # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
                 if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == ROUNDS:
@@ -165,29 +178,37 @@ class Store:
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         await transaction.execute(inbox, duplicate_ok=True)
-        older = await self._older(transaction, records) if compare else {}
+        older = await self._not_newer(transaction, records, SELECT_VERSIONS, self.scope) if compare else {}
+        if older:
+            self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
+        handled: dict[str, Verdict] = {}
+        if newer and calls is not None and self.earlier_names:
+            earlier = {"names": self.earlier_names, "queue_id": self.scope["queue_id"]}
+            handled = await self._not_newer(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
+            newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
         if newer:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
+        events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
-            await calls.call(transaction, [record.event for record in newer])
-        if self.admit is not None:
-            await self.admit(transaction)
-        return older | {record.event_id: _FIRST for record in newer}
+            await calls.call(transaction, events)
+        if self.admit is not None and (refused := await self.admit(transaction, events)):
+            raise _Conflicts(refused)
+        return older | handled | {event.event_id: _FIRST for event in events}
 
-    async def _older(self, transaction: Transaction, records: Sequence[Record]) -> dict[str, Verdict]:
-        """Lock the views, and record the events that are not newer than they."""
+    async def _not_newer(
+        self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
+    ) -> dict[str, Verdict]:
+        """Lock some views, and record the events that are not newer than they."""
         events = {record.task_id: record.event for record in records}
-        rows = await transaction.fetch(SELECT_VERSIONS, {**self.scope, "task_ids": list(events)})
+        rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
         older = {
             event.event_id: _not_newer(event, version, last_event_id)
             for task_id, version, last_event_id in rows
             if (event := events[task_id]).task_version <= version
         }
-        if older:
-            self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
-        if conflicts := [one for one in older.values() if isinstance(one, VersionConflict)]:
-            raise _Conflicts(*conflicts)
+        if conflicts := {event_id: one for event_id, one in older.items() if isinstance(one, VersionConflict)}:
+            raise _Conflicts(conflicts)
         if stale := [event_id for event_id, verdict in older.items() if verdict is _STALE]:
             await transaction.execute(MARK_STALE, {**self.scope, "event_ids": stale})
         return older
@@ -226,5 +247,5 @@ def _not_newer(event: Event, version: int, last_event_id: str) -> Verdict:
     if last_event_id != event.event_id:
         # Only the view's current version can conflict. An event with an older version is always stale.
         return VersionConflict(event.event_id, event.task_id, event.task_version)
-    # The view was updated by this event, but its inbox row was deleted. The row is now restored.
+    # The view was updated by this event, but its inbox row was deleted, or has an earlier name. It is now written.
     return _KNOWN[True]

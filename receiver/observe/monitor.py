@@ -14,6 +14,7 @@ from orbit.runtime import metrics
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.inbox.outcome import Outcome
+from receiver.observe.problems import STOPPED, TESTED
 
 if TYPE_CHECKING:
     import asyncio
@@ -96,11 +97,11 @@ class Monitor:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
         failure = self.tally.handler_failure
-        away = self.health.outage
+        outage = f"{STOPPED}{self.health.reason or TESTED}" if self.health.outage else None
         return {
             "database": database,
             "orbit": None if self.consumer.connected else "not connected",
-            "outage": "events cannot be stored; the database is tested until they can" if away else None,
+            "outage": outage,
             "handler": None if failure is None else f"your handler fails: {failure}",
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
         }

@@ -23,6 +23,10 @@ DOUBT_S: Final = 60.0
 BEHIND_S: Final = 300.0
 """A page judges one moment, so its limits differ from those of the alerts, which watch for minutes."""
 
+STOPPED: Final = "events cannot be stored; "
+TESTED: Final = "the database is tested until they can"
+"""The check `outage` has the first text, and then this one or a reason."""
+
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
 _EVERY: Final = "Your handler fails for every event"
 _STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
@@ -43,6 +47,7 @@ def problems(
     *,
     quarantined: int | None = None,
     missing: int | None = None,
+    gone: int = 0,
     doubt_s: float = 0.0,
     storing: bool = False,
     mistakes: Iterable[Recorded] = (),
@@ -92,6 +97,18 @@ def problems(
                 urgent=True,
             )
         )
+    if gone:
+        found.append(
+            Problem(
+                source="database",
+                title=f"Acknowledged events are lost, and cannot be replayed: at least {gone:,}",
+                advice="The database went back to before events that Orbit no longer has. So it is not known how many"
+                " are lost, and only a newer backup has them. To accept the loss, run:",
+                command="receiver dismiss",
+                section="ReceiverEventsMissing",
+                urgent=True,
+            )
+        )
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
             found.append(
@@ -120,11 +137,14 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             urgent=True,
         )
     elif "outage" in failed:
+        reason = failed["outage"].removeprefix(STOPPED)
         yield Problem(
             source="receiver: outage",
             title="Events cannot be stored",
             advice="The database can be read, but refuses the events, or confirms no COMMIT. The receiver's log has the"
-            " reason. It takes no events, and tests every 1 to 30 s if it can go on.",
+            " reason. It takes no events, and tests every 1 to 30 s if it can go on."
+            if reason == TESTED
+            else _sentence(reason),
             section="ReceiverCannotStore",
             urgent=True,
         )

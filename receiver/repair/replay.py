@@ -25,19 +25,20 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.inbox import state
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
-from receiver.inbox.state import pruned_until, usable
-from receiver.inbox.store import CALL_S, Store
+from receiver.inbox.state import usable
+from receiver.inbox.store import Store
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.repair import RepairRefused
-from receiver.setup.binding import admit, admit_without_handler
+from receiver.repair.loss.excused import read_excuses
+from receiver.setup.admission import Admission
+from receiver.setup.binding import admit, unless_older
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
     from datetime import datetime
 
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
@@ -79,26 +80,35 @@ class Replayed:
     removed_until: datetime | None = None
 
 
-async def replay_missing(client: OrbitClient, settings: ConsumeSettings) -> Replayed:
+async def replay_missing(
+    client: OrbitClient, settings: ConsumeSettings, admission: Admission | None = None
+) -> Replayed:
     """Store all that was acknowledged and is not stored. The caller has checked the binding. See `Replay`."""
-    async with replaying(client, settings) as replay:
+    async with replaying(client, settings, admission) as replay:
         await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
         return replay.counts
 
 
 @asynccontextmanager
-async def replaying(client: OrbitClient, settings: ConsumeSettings) -> AsyncIterator[Replay]:
-    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay."""
+async def replaying(
+    client: OrbitClient, settings: ConsumeSettings, admission: Admission | None = None
+) -> AsyncIterator[Replay]:
+    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay.
+
+    `admission` is that of the receiver, if one makes the replay.
+    """
     async with (
         LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
         LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
         InboxQueue(store := Store(lanes, **settings.for_store), TRANSACTIONS) as queue,
     ):
-        if (bound := (await client.get_subscription(settings.subscription_id)).binding) is not UNSET:
-            lanes.hosts.admit = aside.hosts.admit = partial(admit, bound, settings)
-            if settings.handler is None and not await state.usable(aside):
-                store.admit = partial(admit_without_handler, settings.scope)
-        yield Replay(client, settings.subscription_id, queue, aside, settings.scope)
+        subscription = await client.get_subscription(settings.subscription_id)
+        if subscription.binding is not UNSET:
+            lanes.hosts.admit = aside.hosts.admit = partial(admit, subscription.binding, settings)
+        if admission is None:
+            await (admission := Admission(settings)).prepare(aside, subscription)
+        admission.govern(store)
+        yield Replay(client, settings, queue, aside, admission.names.others)
 
 
 class Replay:
@@ -108,15 +118,19 @@ class Replay:
     """
 
     def __init__(
-        self, client: OrbitClient, subscription_id: str, queue: InboxQueue, aside: LanePool, scope: dict[str, str]
+        self,
+        client: OrbitClient,
+        settings: ConsumeSettings,
+        queue: InboxQueue,
+        aside: LanePool,
+        earlier_names: Sequence[str],
     ) -> None:
         self._client = client
-        self._subscription_id = subscription_id
+        self._subscription_id = settings.subscription_id
         self._queue = queue
         self._aside = aside
-        self._scope = scope
-        self._inbox = Store(aside, **scope, on_result=None)
-        self._quarantine = Quarantine(aside, **scope)
+        self._excuses = partial(read_excuses, aside, settings.scope, earlier_names)
+        self._quarantine = Quarantine(aside, **settings.scope)
         self._read_size = FIRST_READ
         self.counts = Replayed()
 
@@ -143,20 +157,18 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The steps of `progress` add up to about its `total`."""
-        has_state = await usable(self._aside) is None
-        if not has_state and not dry_run and selection.source is ReplaySource.EARLIER:
+        if not dry_run and selection.source is ReplaySource.EARLIER and await usable(self._aside) is not None:
             # No delivery keeps `prune --tasks` from removing these, and it could not record that it has.
             raise RepairRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
-        discarded = await self._quarantine.discarded()
         ahead: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
             page = first
             while True:
-                missing = await self._missing(page.entries, discarded, has_state=has_state)
+                missing = await self._missing(page.entries)
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
                 while missing and not dry_run:
                     texts = await self._texts(missing)
@@ -179,18 +191,30 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
 
-    async def _missing(self, entries: list[ReplayEntry], discarded: set[str], *, has_state: bool) -> list[ReplayEntry]:
-        stored = await self._inbox.recorded([one.event_id for one in entries])
-        # Only after the inbox: a prune records its time before it removes rows.
-        until = await self._aside.read(partial(pruned_until, scope=self._scope), budget_s=CALL_S) if has_state else None
+    async def note_earlier(self, selection: Selection) -> bool:
+        """Tell Orbit which events from before the subscription are stored, so that a restore cannot hide their loss.
+
+        Call it last, because they then count as subscribed. Return false if Orbit is too old for this.
+        """
+        after = None
+        while True:
+            page = await self.page(selection, after)
+            stored = (await self._excuses([one.event_id for one in page.entries])).stored
+            event_ids = [one.event_id for one in page.entries if one.event_id in stored]
+            for start in range(0, len(event_ids), READ_MAX):
+                note = partial(self._client.note_replayed, self._subscription_id, event_ids[start : start + READ_MAX])
+                if await unless_older(patiently(note, PATIENCE_S)) is None:
+                    return False
+            if page.next is UNSET:
+                return True
+            after = page.next
+
+    async def _missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
+        excuses = await self._excuses([one.event_id for one in entries])
         missing = []
         for entry in entries:
-            if entry.event_id in stored:
-                self.counts.duplicate += 1
-            elif entry.event_id in discarded:
-                self.counts.discarded += 1
-            elif until is not None and parse_time(entry.occurred_at, "occurred_at") <= until:
-                self.counts.pruned += 1
+            if count := excuses.of(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
+                setattr(self.counts, count, getattr(self.counts, count) + 1)
             else:
                 missing.append(entry)
         self.counts.listed += len(entries)
@@ -263,7 +287,11 @@ def _chains(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[Repl
     """Group what must be stored in order: the events of one task and of its manual retries."""
     roots: dict[str, str] = {}
     chains: dict[str, list[tuple[ReplayEntry, Event]]] = {}
-    for entry, event in events:
+    # An event from before the subscription can have a later delivery than the next one of its task.
+    places: dict[str, int] = {}
+    for _, event in events:
+        places.setdefault(event.task_id, len(places))
+    for entry, event in sorted(events, key=lambda one: (places[one[1].task_id], one[1].task_version)):
         origin = event.retry_of or event.task_id
         root = roots.setdefault(event.task_id, roots.get(origin, origin))
         chains.setdefault(root, []).append((entry, event))

@@ -10,6 +10,7 @@ first writer wins.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
@@ -21,10 +22,11 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.inbox import state
 from receiver.inbox.access import again
+from receiver.setup import names
 from receiver.setup.startup import CALL_S, MIGRATE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Mapping
+    from collections.abc import Awaitable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -99,6 +101,7 @@ async def check_binding(client: OrbitClient | None, lane: Lane | LanePool, setti
     bound = None if client is None else _binding(await client.get_subscription(settings.subscription_id))
     database = await read_database(lane, settings)
     _require(bound, database, settings)
+    await _require_own_name(lane, settings)
     return database
 
 
@@ -114,6 +117,7 @@ async def bind(
     if database.unusable is not None:
         _log.warning("no binding", reason=database.unusable, effect=UNNOTICED, todo=f"{MIGRATE}, and restart")
         return bound
+    await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
     if database_id is None or handler != database.handler:
         proposed = new_id() if bound is None else bound.database_id
@@ -125,6 +129,7 @@ async def bind(
         _require(bound, database._replace(database_id=database_id), settings)
         if bound is None:
             _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
+    await _remember_names(lane, settings, subscription)
     return request.binding()
 
 
@@ -138,27 +143,46 @@ async def admit(bound: Binding, settings: Settings, transaction: Transaction) ->
         raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
 
 
-async def admit_without_handler(scope: Mapping[str, str], transaction: Transaction) -> None:
-    """Raise NotCommitted, which pauses a receiver without a handler, once another instance has started with one.
-
-    That instance commits its mark before it takes a delivery, and this reads the mark after the events have arrived.
-    """
-    if await state.read(transaction, scope, HANDLER) == "true":
-        reason = "another instance has started with a handler, so your rows would not be written: set RECEIVER_HANDLER"
-        raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
-
-
-async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> Binding | None:
+async def rebind(
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
+) -> Subscription | None:
     """Bind the subscription to these settings, whatever it had. With an older Orbit, change only the database."""
     database = await read_database(lane, settings)
     if database.unusable is not None:
         raise BindingRefused(f"{database.unusable}; {MIGRATE}")
+    await _require_own_name(lane, settings)
     database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
     request = _request(settings, database_id, database.location)
-    bound = _binding(await unless_older(client.rebind_subscription(settings.subscription_id, request)))
+    after = await unless_older(client.rebind_subscription(settings.subscription_id, request))
     # Only now, so that a credential without the permission cannot make the database forget its handler.
     await _remember(lane, settings, database_id, handler=request.handler)
-    return bound
+    left = _binding(before)
+    # A node of 0.2.0 does not remember the name.
+    also = [left.name] if left and left.handler and left.name != settings.consumer_name else []
+    await _remember_names(lane, settings, after or before, also)
+    return after
+
+
+async def _remember_names(
+    lane: Lane, settings: ConsumeSettings, subscription: Subscription, also: Sequence[str] = ()
+) -> None:
+    """Store the earlier names, if there are any. Instances that still run under one of them then pause."""
+    queue_id = settings.scope["queue_id"]
+    known = names.merged(
+        settings.consumer_name, (await names.names_of(lane, settings.scope, subscription)).earlier, also
+    )
+    if known.earlier and known != (await names.recorded(lane, queue_id)).get(settings.subscription_id):
+        work = partial(names.record, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
+        await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+
+
+async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:
+    for subscription_id, other in (await names.recorded(lane, settings.scope["queue_id"])).items():
+        if subscription_id != settings.subscription_id and settings.consumer_name in other.others:
+            raise BindingRefused(
+                f"{settings.consumer_name} is an earlier name of the receiver {other.current}, which would skip the"
+                " results that are stored under it; choose another RECEIVER_NAME"
+            )
 
 
 async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:

@@ -331,6 +331,8 @@ class Subscription(Struct, frozen=True, kw_only=True):
     created_at: Time
     updated_at: Time
     binding: Binding | UnsetType = UNSET
+    earlier_names: list[Name] | UnsetType = UNSET
+    """The names under which it was bound to a receiver with a handler before."""
 
 
 class DeliveryRecord(Struct, frozen=True, kw_only=True):

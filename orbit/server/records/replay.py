@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit.mysql.rows import InsertRows
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
+from orbit.server.records.tables import deliveries
 
 COUNT_MAX: Final = 500_000
 
@@ -58,8 +60,19 @@ TASKS: Final = Statement(
 )
 """A page of tasks by their last change. A task that changes meanwhile moves to the end, so it is not skipped."""
 COUNT_DELIVERIES: Final = Statement(
-    f"SELECT COUNT(*) FROM (SELECT 1 FROM {_DELIVERIES} LIMIT {COUNT_MAX}) AS counted", ("subscription_id",)
+    f"SELECT COUNT(*) FROM (SELECT 1 FROM {_DELIVERIES} AND ("
+    + " OR ".join(f"in_window = {window} AND state = '{state}'" for window, state in _RANGES[ReplaySource.SUBSCRIBED])
+    + f") AND delivery_no > %s LIMIT {COUNT_MAX}) AS counted",
+    ("subscription_id", "number"),
 )
+_ACKED: Final = f"{_DELIVERIES} AND in_window = 0 AND state = 'ACKED'"
+LAST_ACKED: Final = Statement(f"SELECT MAX(delivery_no) FROM {_ACKED}", ("subscription_id",))
+NEXT_ACKED: Final = Statement(
+    f"SELECT delivery_no, created_at FROM {_ACKED} AND delivery_no >= %s"
+    " ORDER BY subscription_id, in_window, state, delivery_no LIMIT 1",
+    ("subscription_id", "number"),
+)
+"""For a binary search by time, which needs no index by time."""
 _STATES: Final = ", ".join(f"'{state}'" for state in TaskState)
 COUNT_TASKS: Final = Statement(
     f"SELECT COUNT(*) FROM (SELECT 1 FROM {_TASKS} AND state IN ({_STATES}) AND updated_at >= %s"
@@ -83,3 +96,23 @@ REMOVED_UNTIL: Final = Statement(
     ("queue_id",),
 )
 """How far retention has come. Releases before 0.2.0 left no record, so without one the queue's setting tells."""
+REMOVED: Final = Statement(
+    "SELECT event_id, occurred_at FROM removed_deliveries WHERE subscription_id = %s ORDER BY acked_at DESC LIMIT 300",
+    ("subscription_id",),
+)
+"""There are more than `retention.REMEMBERED` if the first of them was acknowledged together with others."""
+
+WITHOUT_DELIVERY: Final = Statement(
+    f"SELECT e.event_id, e.task_id, UTC_TIMESTAMP(6) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE}"
+    " AND e.event_id IN (%s) AND d.state IS NULL ORDER BY e.task_id, e.task_version",
+    (*_VIEWER, "event_ids"),
+)
+HOLD_TASKS: Final = Statement(
+    "SELECT task_id FROM tasks WHERE task_id IN (%s) ORDER BY task_id FOR SHARE", ("task_ids",)
+)
+"""Keeps retention from removing them."""
+ADD_ACKED: Final = InsertRows(
+    deliveries,
+    ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", "acked_at"),
+    {"state": "'ACKED'", "attempts": "0", "epoch": "0"},
+)

@@ -82,6 +82,25 @@ NOTE_REMOVAL: Final = Statement(
 )
 """Record how far retention has come, so that a replay can say what it lacks."""
 
+REMEMBERED: Final = 100
+"""A consumer whose database went back lacks the last one. More are kept, because it may have stored them in another
+order than it has acknowledged them."""
+REMEMBER: Final = Statement(
+    "INSERT INTO removed_deliveries (subscription_id, acked_at, event_id, occurred_at)"
+    " SELECT d.subscription_id, COALESCE(d.acked_at, d.updated_at), d.event_id, e.occurred_at"
+    " FROM deliveries AS d STRAIGHT_JOIN events AS e USING (event_id) WHERE d.delivery_no IN (%s) AND d.state = 'ACKED'"
+    " ON DUPLICATE KEY UPDATE occurred_at = e.occurred_at",
+    ("delivery_nos",),
+)
+FIRST_REMEMBERED: Final = Statement(
+    "SELECT subscription_id, (SELECT acked_at FROM removed_deliveries AS r WHERE r.subscription_id = s.subscription_id"  # noqa: S608 - constant
+    f" ORDER BY acked_at DESC LIMIT {REMEMBERED - 1}, 1) FROM subscriptions AS s WHERE queue_id = %s",
+    ("queue_id",),
+)
+FORGET: Final = Statement(
+    "DELETE FROM removed_deliveries WHERE subscription_id = %s AND acked_at < %s", ("subscription_id", "before")
+)
+
 EVENTS: Final = compile_statement(select(events.c.event_id).where(events.c.task_id.in_(_TASK_IDS)))
 ATTEMPTS: Final = compile_statement(select(attempts.c.attempt_id).where(attempts.c.task_id.in_(_TASK_IDS)))
 DELIVERIES: Final = compile_statement(

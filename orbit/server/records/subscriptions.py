@@ -23,13 +23,13 @@ LIST: Final = compile_whole(
 )
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id")))
 INSERT: Final = compile_statement(insert(subscriptions))
-SET_ENABLED, SET_WINDOW, SET_BINDING = (
+SET_ENABLED, SET_WINDOW, SET_BINDING, SET_EARLIER_NAMES = (
     compile_statement(
         update(subscriptions)
         .where(subscriptions.c.subscription_id == bindparam("id"))
         .values(**bound(subscriptions, column), updated_at=func.utc_timestamp(6))
     )
-    for column in ("enabled", "window_size", "binding")
+    for column in ("enabled", "window_size", "binding", "earlier_names")
 )
 
 
@@ -48,6 +48,7 @@ class SubscriptionRow:
     created_at: datetime
     updated_at: datetime
     binding: Binding | None
+    earlier_names: tuple[str, ...]
 
 
 def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
@@ -56,4 +57,5 @@ def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
     row["event_types"] = tuple(map(EventType, row["event_types"].split(" ")))
     row["enabled"] = bool(row["enabled"])
     row["binding"] = row["binding"] and msgspec.json.decode(row["binding"], type=Binding)
+    row["earlier_names"] = tuple((row["earlier_names"] or "").split())
     return SubscriptionRow(**row)

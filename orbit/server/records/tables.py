@@ -21,6 +21,7 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
+    Text,
     UniqueConstraint,
     text,
 )
@@ -197,6 +198,7 @@ subscriptions: Final = Table(
     time_column("created_at"),
     time_column("updated_at"),
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
+    Column("earlier_names", Text),  # separated by single blanks; see `decide.binding`
     Index("ix_subscriptions_queue", "queue_id"),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
     **OPTIONS,
@@ -359,6 +361,16 @@ queue_removals: Final = Table(
     metadata,
     id_column("queue_id", primary_key=True),
     time_column("removed_until"),
+    **OPTIONS,
+)
+removed_deliveries: Final = Table(
+    # Of the acknowledged deliveries that retention has removed, the last few of each subscription.
+    "removed_deliveries",
+    metadata,
+    id_column("subscription_id", primary_key=True),
+    Column("acked_at", DATETIME(fsp=6), primary_key=True),
+    id_column("event_id", primary_key=True),
+    time_column("occurred_at"),
     **OPTIONS,
 )
 schedules: Final = Table(

@@ -79,6 +79,11 @@ class Retention:
             rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
             delivered = await tx.fetch(sql.DELIVERIES, {"queue_id": queue_id, "event_ids": event_ids})
             rows["deliveries"] = {"delivery_nos": _column(delivered)}
+            if delivered:
+                await tx.execute(sql.REMEMBER, rows["deliveries"])
+                for subscription_id, first in await tx.fetch(sql.FIRST_REMEMBERED, {"queue_id": queue_id}):
+                    if first is not None:
+                        await tx.execute(sql.FORGET, {"subscription_id": subscription_id, "before": first})
             attempt_ids = _column(await tx.fetch(sql.ATTEMPTS, {"task_ids": found}))
             rows |= {table: {"attempt_ids": attempt_ids} for table in ("attempts", "evidence", "worker_receipts")}
             return {

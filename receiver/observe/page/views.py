@@ -94,6 +94,7 @@ class Pages:
             facts.settings.subscription_id,
             quarantined=len(refused) if len(refused) < REFUSED else await facts.monitor.quarantined() or REFUSED,
             missing=facts.monitor.loss.missing,
+            gone=facts.monitor.loss.gone,
             doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
             mistakes=() if known is None else known.mistakes,

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.protocol.http.acknowledged import Checkpoint
-from receiver.inbox import event_sql, state, view_sql
-from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.state import pruned_until
-from receiver.quarantine.rows import Quarantine
+from receiver.inbox import event_sql, state
+from receiver.inbox.access import if_migrated
+from receiver.repair.loss.excused import read_excuses
 from receiver.repair.loss.frozen import frozen
+from receiver.repair.loss.gone import Gone
 from receiver.setup.binding import unless_older
+from receiver.setup.names import names_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,6 +57,10 @@ class LossCheck:
         self._scope = scope
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
+        self.gone = Gone(client, lanes, scope, subscription_id)
+        self.went_back = False
+        """Whether the last call has found an earlier checkpoint than the one before it."""
+        self._after = 0
 
     async def missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
@@ -66,27 +71,24 @@ class LossCheck:
         """
         while True:
             checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Checked()
+            self.went_back, self._after = checked.checkpoint.after < self._after, checked.checkpoint.after
             try:
                 return await self._since(checked, advance=advance)
             except _Moved:
                 continue
 
     async def unwanted(self, event_ids: list[str]) -> set[str]:
-        """Return those of these events that a person has pruned or discarded. A replay leaves them out too."""
+        """Return those of these events that are pruned, discarded, or stored under any name of the receiver."""
         if not event_ids:
             return set()
-        found = await Quarantine(self._lanes, **self._scope).discarded() & {*event_ids}
-        if until := await if_migrated(self._lanes.read(lambda tx: pruned_until(tx, self._scope), budget_s=CALL_S)):
-            async for event in frozen(self._client, self._subscription_id, event_ids):
-                if event.occurred_at <= until:
-                    found.add(event.event_id)
+        names = await names_of(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
+        excuses = await read_excuses(self._lanes, self._scope, names.others, event_ids)
+        found = excuses.stored | excuses.discarded
+        rest = [one for one in event_ids if one not in found] if excuses.pruned_until else []
+        async for event in frozen(self._client, self._subscription_id, rest):
+            if excuses.of(event.event_id, event.occurred_at):
+                found.add(event.event_id)
         return found
-
-    async def in_views(self, event_ids: list[str]) -> bool:
-        """Return whether a view has one of these events."""
-        task_ids = [event.task_id async for event in frozen(self._client, self._subscription_id, event_ids)]
-        rows = await Rows(self._lanes, self._scope, CALL_S).fetch(view_sql.LAST_EVENTS, task_ids=task_ids)
-        return not {event_id for event_id, _ in rows}.isdisjoint(event_ids)
 
     async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:
         place = checked.checkpoint
@@ -119,6 +121,7 @@ class LossCheck:
                 return [], checked
             moved = _Checked(page.checkpoint, max(checked.newest, newest or ""))
             await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
+            self._after = moved.checkpoint.after
             return [], moved
 
         if not page.event_ids and not save:

@@ -7,12 +7,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError
-from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.inbox import state
-from receiver.inbox.access import Rows
-from receiver.repair.loss.check import CALL_S, NodeTooOld
+from receiver.repair.loss.check import NodeTooOld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -23,26 +21,27 @@ if TYPE_CHECKING:
 EVERY_S: Final = 10.0
 START_S: Final = 3.0
 """The start waits so long for the first check. That of a large inbox goes on beside the deliveries."""
-QUIET_S: Final = 5.0
-"""Before a repair, no table may be created or dropped for so long."""
 RETRY_MOST_S: Final = 600.0
-
-_TABLES: Final = Statement(
-    "SELECT TABLE_NAME, CREATE_TIME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() ORDER BY TABLE_NAME"
-)
-_IN_USE: Final = Statement("SHOW OPEN TABLES WHERE In_use > 0 AND `Database` = DATABASE()")
-_SAMPLES: Final = 50
 
 _log: Final = get_logger(__name__)
 
 
 class LossWatch:
-    """At least `missing` acknowledged events are not stored. None: this is not known."""
+    """At least `missing` acknowledged events are not stored. None: this is not known.
 
-    def __init__(self, check: LossCheck, lanes: LanePool, repair: Callable[[], Awaitable[object]] | None) -> None:
+    At least `gone` are neither stored nor in Orbit. `before` begins each round, and can end it with an exception.
+    """
+
+    def __init__(
+        self,
+        check: LossCheck,
+        lanes: LanePool,
+        repair: Callable[[], Awaitable[object]] | None,
+        before: Callable[[], Awaitable[object]] | None = None,
+    ) -> None:
+        self._before = before
         self._check = check
         self._lanes = lanes
-        self._fetch = Rows(lanes, {}, CALL_S).fetch
         self._repair = repair
         self._checked = asyncio.Event()
         self._usable = False
@@ -50,6 +49,7 @@ class LossWatch:
         self._retry_s = EVERY_S
         self._retry_at = 0.0
         self.missing: int | None = None
+        self.gone = 0
 
     async def start(self) -> None:
         """Check now, and again and again until `close`."""
@@ -80,23 +80,28 @@ class LossWatch:
             await asyncio.sleep(EVERY_S)
 
     async def _round(self) -> None:
+        if self._before is not None:
+            await self._before()
         if not self._usable and await state.usable(self._lanes) is not None:
             return  # the start has said so
         self._usable = True
-        missing = await self._look()
+        await self._look()
         self._checked.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
-            if not await self._at_rest(missing):
-                _log.warning("replay waits for a restore")
-                return
             await self._repair()
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._look()
 
-    async def _look(self) -> list[str]:
+    async def _look(self) -> None:
         missing = await self._check.missing(advance=True)
+        # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
+        if missing or self.missing != 0 or self.gone or self._check.went_back:
+            gone = len(await self._check.gone.note(missing))
+            if gone and not self.gone:
+                _log.error("events lost for good", at_least=gone, command="receiver status")
+            self.gone = gone
         if missing and not self.missing:
             _log.error(
                 "events missing",
@@ -108,23 +113,3 @@ class LossWatch:
             _log.info("missing events are back")
             self._retry_at, self._retry_s = 0.0, EVERY_S
         self.missing = len(missing)
-        return missing
-
-    async def _at_rest(self, missing: list[str]) -> bool:
-        """Return False while a dump is being restored, when some tables have gone back and others have not.
-
-        A restore keeps creating tables, or holds the newest one all the time while it fills it. If it has paused after
-        the inbox, the views still have the missing events.
-        """
-        before = await self._fetch(_TABLES)
-        times = {row[0]: row[1] for row in before}
-        inbox, views = times.get("receiver_inbox"), times.get("receiver_task_views")
-        if not inbox or not views or (inbox > views and await self._check.in_views(missing)):
-            return False
-        latest = max(created for _, created in before if created)
-        held = {name for name, created in before if created == latest}
-        for _ in range(_SAMPLES):
-            if held:
-                held &= {row[1] for row in await self._fetch(_IN_USE)}
-            await asyncio.sleep(QUIET_S / _SAMPLES)
-        return not held and await self._fetch(_TABLES) == before

@@ -1,6 +1,7 @@
 """The inbox by subject, which its own key cannot give. It is in a temporary SQLite file, so memory stays flat.
 
-The subject of an event is its key, which a task shares with its manual retries. Without a key, it is the task.
+The subject of an event is its key, which a task shares with its manual retries. Without a key, it is the task. Subjects
+have their turn in the order in which their last due events were stored.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+    from datetime import datetime
 
     from orbit.protocol.events.event import Event
 
@@ -22,6 +24,7 @@ class Index:
         self._db.executescript(
             """
             CREATE TABLE events (event_id PRIMARY KEY, subject, task_id, version, retry_of, size, due) WITHOUT ROWID;
+            CREATE TABLE turns (turn PRIMARY KEY, subject) WITHOUT ROWID;
             CREATE INDEX by_subject ON events (subject);
             CREATE INDEX by_task ON events (task_id);
             CREATE INDEX by_original ON events (retry_of) WHERE retry_of IS NOT NULL;
@@ -32,11 +35,21 @@ class Index:
         """Remove the file."""
         self._db.close()
 
-    def add(self, event: Event, *, due: bool) -> None:
-        """Note an event. It is `due` if it was stored before the run began."""
+    def add(self, event: Event, *, due: datetime | None) -> None:
+        """Note an event. If it was stored before the run began, `due` is when."""
+        # A handler gets the events of one transaction in the order of their tasks.
+        place = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
             "INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?)",
-            (event.event_id, _subject(event), event.task_id, _version(event), event.retry_of, len(event.text), due),
+            (event.event_id, _subject(event), event.task_id, _version(event), event.retry_of, len(event.text), place),
+        )
+
+    def arrange(self, *, by_time: bool) -> None:
+        """Give each subject with a due event its turn. Runs that 0.2.0 has begun go by the subject's name."""
+        self._db.execute(
+            "INSERT INTO turns SELECT CASE WHEN ? THEN MAX(due) || ' ' ELSE '' END || subject, subject FROM events"
+            " WHERE due IS NOT NULL GROUP BY subject",
+            (by_time,),
         )
 
     def unknown(self, event_ids: Iterable[str]) -> list[str]:
@@ -46,16 +59,17 @@ class Index:
 
     def count(self, after: str) -> int:
         """Return how many due events the later subjects have."""
-        return int(self._db.execute("SELECT COUNT(*) FROM events WHERE subject > ? AND due", (after,)).fetchone()[0])
+        later = "SELECT COUNT(due) FROM turns JOIN events USING (subject) WHERE turn > ?"
+        return int(self._db.execute(later, (after,)).fetchone()[0])
 
-    def batch(self, after: str, subjects: int, size: int) -> dict[str, list[str]]:
-        """Return the next subjects that have a due event, with all their event ids, until a limit is reached."""
-        following = "SELECT DISTINCT subject FROM events WHERE subject > ? AND due ORDER BY subject LIMIT ?"
+    def batch(self, after: str, subjects: int, size: int) -> dict[str, dict[str, bool]]:
+        """Return the next turns until a limit is reached, each with the ids of its events and whether they are due."""
+        following = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
         batch = {}
-        for (subject,) in self._db.execute(following, (after, subjects)).fetchall():
-            rows = self._db.execute("SELECT event_id, size FROM events WHERE subject = ?", (subject,)).fetchall()
-            batch[subject] = [event_id for event_id, _ in rows]
-            size -= sum(length for _, length in rows)
+        for turn, subject in self._db.execute(following, (after, subjects)).fetchall():
+            rows = self._db.execute("SELECT event_id, size, due FROM events WHERE subject = ?", (subject,)).fetchall()
+            batch[turn] = {event_id: due is not None for event_id, _, due in rows}
+            size -= sum(length for _, length, _ in rows)
             if size <= 0:
                 break
         return batch
@@ -68,6 +82,12 @@ class Index:
             {"subject": _subject(event), "task": event.task_id, "version": _version(event)},
         )
         return found.fetchone() is not None
+
+
+def overtakes(new: Iterable[Event], called: Iterable[Event]) -> bool:
+    """Whether a new event is of the subject or the task of a called one, or of a manual retry of its task."""
+    names = {name for event in called for name in (_subject(event), event.task_id)}
+    return any(not names.isdisjoint((_subject(event), event.task_id, event.retry_of)) for event in new)
 
 
 def _subject(event: Event) -> str:

@@ -11,6 +11,7 @@ and the transaction is rolled back and repeated with that event.
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -23,12 +24,16 @@ from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.calls import Calls
+from receiver.inbox.store import CALL_S
 from receiver.repair import RepairRefused
+from receiver.repair.reprocess.index import overtakes
+from receiver.setup.names import names_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from orbit.mysql.lane import Lane
+    from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from receiver.handler.call import Handler
     from receiver.repair.reprocess.index import Index
@@ -43,8 +48,8 @@ _BATCH_SIZE: Final = 4 * 1024 * 1024
 _PAGE: Final = 100
 _TRIES: Final = 12
 _READ_TRIES: Final = 30
-_LATE_COMMIT: Final = timedelta(minutes=10)
-"""A row is visible at most so long after its `accepted_at`. A receiver gives a transaction 5 s."""
+_INSERT_TAKES: Final = timedelta(seconds=CALL_S)
+"""A row exists, committed or not, at most so long after its `accepted_at`."""
 
 
 class _Overtaken(Exception):
@@ -61,7 +66,10 @@ class _Stored(NamedTuple):
 
 
 class Position(msgspec.Struct):
-    """How far a run is, with the counts of all its processes. This is stored in `receiver_state`."""
+    """How far a run is, with the counts of all its processes. This is stored in `receiver_state`.
+
+    `after` is the last turn that is done. `twice` counts processed events that a receiver has stored during the run.
+    """
 
     begun: datetime
     after: str = ""
@@ -69,6 +77,8 @@ class Position(msgspec.Struct):
     processed: int = 0
     stale: int = 0
     pruned: int = 0
+    twice: int = 0
+    by_time: bool = False
 
     @property
     def events(self) -> int:
@@ -89,26 +99,31 @@ class Run:
         self._name = f"reprocess:{name}"
         self._handler = handler
         self._subjects = 16
-        self._since: datetime | None = None
+        self._scopes = [scope]
+        self._begun = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
 
     async def begin(self) -> Position:
         """Create the run unless it exists."""
 
         async def work(tx: Transaction) -> Position:
             ((now,),) = await tx.fetch(event_sql.NOW)
-            self._since = now - _LATE_COMMIT
-            value = msgspec.json.encode(Position(now)).decode()
+            self._begun, self._since = now, now - _INSERT_TAKES
+            value = msgspec.json.encode(Position(now, by_time=True)).decode()
             await state.setdefault(tx, self._scope, self._name, value)
             return await self._lock(tx)
 
         return await self._again(partial(self._lane.run, work, budget_s=BUDGET_S))
 
-    async def read_inbox(self, begun: datetime, progress: Callable[[int], object]) -> None:
-        """Fill the index."""
-        async for rows in Rows(self._lane, self._scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE):
-            for one in (_stored(*row) for row in rows):
-                self._index.add(one.event, due=one.accepted_at <= begun)
-            progress(len(rows))
+    async def read_inbox(self, position: Position, progress: Callable[[int], object]) -> None:
+        """Fill the index, with the events of the receiver's earlier names first."""
+        earlier = (await names_of(self._lane, self._scope, None)).others if position.by_time else ()
+        self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
+        for scope in self._scopes:
+            async for rows in Rows(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE):
+                for one in (_stored(*row) for row in rows):
+                    self._index.add(one.event, due=one.accepted_at if one.accepted_at <= position.begun else None)
+                progress(len(rows))
+        self._index.arrange(by_time=position.by_time)
 
     async def step(self) -> Position:
         """Commit the next subjects."""
@@ -123,11 +138,15 @@ class Run:
         position = await self._lock(tx)
         if position.finished:
             return position
+        # Now it holds no lock of the user, so it can wait for receivers. Later looks need not go back as far.
+        ((now,),) = await tx.fetch(event_sql.NOW)
+        await self._new_events(tx, event_sql.ALL_SINCE)
+        self._since = max(self._begun, now - _INSERT_TAKES)
         batch = self._index.batch(position.after, self._subjects, _BATCH_SIZE)
         rows = await self._read(tx, [one for event_ids in batch.values() for one in event_ids])
         called: list[Event] = []
         taken = 0
-        for subject, event_ids in batch.items():
+        for turn, event_ids in batch.items():
             history = [rows[one] for one in event_ids if one in rows]
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
             gone = len(event_ids) - len(history)
@@ -137,34 +156,37 @@ class Run:
             called += events
             pruned = gone + sum(one.pruned for one in history)
             position.processed += len(events)
+            position.twice += sum(not event_ids[event.event_id] for event in events)
             position.pruned += pruned
             position.stale += len(event_ids) - len(events) - pruned
-            position.after = subject
+            position.after = turn
             taken += 1
             if calls.took_s > _CALLS_S:
                 break
-        if called:
-            await self._check_not_overtaken(tx, called)
+        if called and overtakes(await self._new_events(tx, event_sql.SINCE), called):
+            raise _Overtaken
         position.finished = not batch
         await state.write(tx, self._scope, self._name, msgspec.json.encode(position).decode())
         self._subjects = min(2 * taken + 1, _SUBJECTS)
         return position
 
-    async def _check_not_overtaken(self, tx: Transaction, called: list[Event]) -> None:
-        tasks = [event.task_id for event in called]
-        # As the statement cuts them out: escaped, and up to the first quote.
-        keys = [msgspec.json.encode(event.key or event.task_id).decode().split('"')[1] for event in called]
-        related = await tx.fetch(
-            event_sql.RELATED, {**self._scope, "since": self._since, "keys": keys, "task_ids": tasks}
-        )
-        if new := self._index.unknown(event_id for (event_id,) in related):
-            for one in (await self._read(tx, new)).values():
-                self._index.add(one.event, due=False)
-            raise _Overtaken
+    async def _new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
+        """Add the events that receivers have stored since the last look to the index, and return them."""
+        rows = await tx.fetch(recent, {**self._scope, "since": self._since})
+        event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
+        for start in range(0, len(event_ids), _PAGE):
+            for one in (await self._read(tx, event_ids[start : start + _PAGE])).values():
+                self._index.add(one.event, due=None)
+                events.append(replace(one.event, text="", result=None))  # so that large results do not add up
+        return events
 
     async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _Stored]:
-        rows = await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}) if event_ids else []
-        return {row[0]: _stored(*row) for row in rows}
+        """Return the rows of events. Of one that is stored under several names, return a row that was applied."""
+        found: dict[str, _Stored] = {}
+        for scope in self._scopes:
+            if rest := [one for one in event_ids if one not in found or not found[one].applied]:
+                found |= {row[0]: _stored(*row) for row in await tx.fetch(event_sql.READ, {**scope, "event_ids": rest})}
+        return found
 
     async def _lock(self, tx: Transaction) -> Position:
         text = await state.read(tx, self._scope, self._name, lock=True)

@@ -13,24 +13,25 @@ Only `receiver rebuild-view` and changes by hand can cause a finding that is alr
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from receiver.repair.verify.balance import Balance
-from receiver.repair.verify.reading import PAGE
+from receiver.repair.verify.reading import PAGE, Reader
 from receiver.repair.verify.rules import Fault, Problem, View, judge
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 
-    from receiver.repair.verify.reading import Reader
+    from orbit.mysql.dsn import DSN
     from receiver.repair.verify.rules import Scope, Stored
 
 COUNTED: Final = 20_000
 """For so many tasks the events are counted at a time. If there are more, the inbox is read again."""
 
 
-async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> AsyncIterator[list[Fault]]:
+async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> AsyncGenerator[list[Fault]]:
     """Find all problems of one scope. The faults of one list are about rows that were read together.
 
     Both tables are read once, and for each event its view. Only views that do not seem to fit are read again, with what
@@ -53,6 +54,15 @@ async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> As
     if not (events.all_fit() and last.all_fit()):
         async for faults in _again(reader, scope, events, last, counted):
             yield faults
+
+
+async def consistent(dsn: DSN, scope: Scope) -> bool:
+    """Whether the two tables fit each other. Raises NotCommitted. Safe to cancel."""
+    async with Reader(dsn) as reader, aclosing(examine(reader, scope)) as found:
+        async for faults in found:
+            if any(fault.problem is not Problem.TWO_ENDS for fault in faults):
+                return False
+    return True
 
 
 async def _again(

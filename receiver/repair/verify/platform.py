@@ -6,7 +6,6 @@ import hashlib
 import re
 from typing import TYPE_CHECKING, Final
 
-from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
 from receiver.observe.backlog import delivery_pages
 from receiver.repair.loss.frozen import frozen
@@ -29,8 +28,6 @@ _DETAILS: Final = {
 
 _ID: Final = re.compile("[0-9a-f]{32}")
 
-_log: Final = get_logger(__name__)
-
 
 async def compare(
     client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope, check: LossCheck
@@ -42,7 +39,10 @@ async def compare(
     """
     kept = await unless_older(client.list_replay(subscription_id))
     if kept is None:
-        _log.warning("views not compared", reason="Orbit's node is too old")
+        yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
+    if gone := await check.gone.find():
+        detail = f"at least {len(gone)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
+        yield [Fault(Problem.NOT_COMPARED, f"{detail}; see: receiver status", event_id=gone[0])]
     async for deliveries in delivery_pages(client, subscription_id):
         over = [one for one in deliveries if one.state in _DETAILS]
         recorded = await reader.recorded(scope, [one.event_id for one in over])

@@ -48,7 +48,13 @@ class Problem(StrEnum):
     """Orbit does not have the event of a view, and its retention does not explain that."""
     VIEW_DIFFERS = "view_differs"
     """A view differs from Orbit's copy of its event."""
+    TWO_ENDS = "two_ends"
+    """A task that had ended has a later result, so Orbit went back and the handler has had both."""
+    NOT_COMPARED = "not_compared"
+    """Orbit cannot tell what the inbox should have, and there is reason to ask."""
 
+
+_ENDS: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
 
 REPAIRABLE: Final = frozenset(
     {Problem.APPLIED_WRONG, Problem.VIEW_MISSING, Problem.VIEW_OLD, Problem.VIEW_WRONG, Problem.COUNT_WRONG}
@@ -236,8 +242,14 @@ def _difference(stored: Stored, content: Content, view: View | None) -> tuple[Pr
         return Problem.VIEW_OLD, f"the view has version {view.task_version}, and this event {content.version}"
     if content.version == view.task_version:
         return Problem.VERSION_TWICE, f"the view has version {content.version} from event {view.last_event_id}"
-    if stored.applied and view.applied_events == 1:
+    return _from_earlier(content, view) if stored.applied else None
+
+
+def _from_earlier(content: Content, view: View) -> tuple[Problem, str] | None:
+    if view.applied_events == 1:
         return Problem.COUNT_WRONG, "the view counts 1 event, but the inbox has more that were applied"
+    if content.state in _ENDS:
+        return Problem.TWO_ENDS, f"the task had ended as {content.state}, and later became {view.state}"
     return None
 
 

@@ -15,9 +15,8 @@ from orbit.server.services.events import acknowledged
 from receiver.inbox.state import note_pruned
 from receiver.repair.loss.check import LossCheck
 from receiver.setup.install import init
-from tests.support.database import admin
 from tests.support.database.admin import named_rows as sql
-from tests.support.database.dump import dump, events_in, restore
+from tests.support.database.dump import dump, events_in, load_table, restore
 from tests.support.database.lanes import PATIENT
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import wait_until
@@ -110,14 +109,71 @@ async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(re
         await results(1)
         earlier = await asyncio.to_thread(dump, dsn)
         await results(2)
-        async with admin.session(dsn) as restoring:
-            await restoring.sql("CREATE TABLE zones (n INT PRIMARY KEY)")
-            await restoring.sql("LOCK TABLES zones WRITE")
-            await asyncio.to_thread(restore, dsn, earlier)
-            await process.logged(message("replay waits for a restore"), count=2)
-            assert len(await receiver.inbox()) == 1
+        await asyncio.to_thread(load_table, dsn, "receiver_inbox", earlier["receiver_inbox"])
+        await process.logged(message("replay waits for a restore"), count=2)
+        assert len(await receiver.inbox()) == 1
+        await asyncio.to_thread(load_table, dsn, "receiver_task_views", earlier["receiver_task_views"])
         await process.logged(BACK)
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
+
+
+def stopped(line):
+    return "created again" in str(line.get("reason"))
+
+
+@pytest.mark.parametrize("first", ["orders", "receiver_inbox"])
+async def test_with_a_handler_nothing_is_stored_while_a_dump_is_loaded_until_a_person_says_so(
+    receiver, variables, results, api, first
+):
+    """The user's table comes before ours or after them, and results arrive between any two tables."""
+    dsn, variables = receiver.dsns.admin, variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
+    await receiver.sql(business.TABLE)
+    async with hasty(variables, "--http", "127.0.0.1:0") as process:
+        tasks = await results(1)
+        earlier = await asyncio.to_thread(dump, dsn)
+        tasks += await results(2)
+        for table in sorted(earlier, key=lambda name: (name == "orders") != (first == "orders")):
+            await asyncio.to_thread(load_table, dsn, table, earlier[table])
+            tasks.append(await cancelled_task(api))
+            await process.logged(stopped)
+        (monitoring,) = await process.logged(message("monitoring"))
+        (status,) = await ran(f"status --http {monitoring['address']}", variables=variables)
+        assert "created again" in str(status.said)
+        assert (len(await orders(dsn)), len(await receiver.inbox())) == (1, 1)
+        await ran("replay --missing", variables=variables)
+        await results(0)
+    assert await orders(dsn) == dict.fromkeys(tasks, 1)
+
+
+async def test_a_transaction_notices_it_by_itself_and_a_migration_is_no_restore(receiver, variables, results, api):
+    """This receiver looks at all tables only every 10 s."""
+    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    for statement in (business.TABLE, "CREATE TABLE scratch (n INT)"):
+        await receiver.sql(statement)
+    async with ReceiverProcess("consume", variables=variables) as process:
+        tasks = await results(1)
+        await asyncio.to_thread(load_table, dsn, "scratch", ())
+        await receiver.sql("ALTER TABLE orders ADD COLUMN note TEXT")
+        await receiver.sql("CREATE INDEX newest ON receiver_inbox (accepted_at)")
+        tasks += await results(1)
+        now = await asyncio.to_thread(dump, dsn)
+        await asyncio.to_thread(load_table, dsn, "orders", now["orders"])
+        tasks.append(await cancelled_task(api))
+        await process.logged(stopped)
+        assert len(await orders(dsn)) == 2
+    async with hasty(variables):
+        await results(0)
+    assert await orders(dsn) == dict.fromkeys(tasks, 1)
+
+
+async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiver, variables, results, api):
+    await receiver.sql(business.TABLE)
+    async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
+        await results(1)
+        await ran("bind", variables=variables | HANDLER | {"RECEIVER_NAME": "new"})
+        await cancelled_task(api)
+        await process.logged(lambda line: "another name" in str(line.get("reason")))
+    assert len(await orders(receiver.dsns.admin)) == 1
 
 
 @pytest.mark.parametrize("max_open", [0, 10])

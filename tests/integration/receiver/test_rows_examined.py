@@ -2,36 +2,43 @@
 
 import asyncio
 from contextlib import asynccontextmanager, closing
+from datetime import UTC, datetime, timedelta
 from unittest.mock import patch
 
 import pytest
 
 from orbit.mysql.statement import Statement
+from orbit.protocol.json.values import new_id
+from orbit.runtime import lease_clock
 from orbit.sandbox.mysql.server import admin_cursor
+from orbit.sdk import OrbitClient, ReplaySource
 from receiver.commands.status import collect
 from receiver.commands.tail import Tail
+from receiver.handler.call import Handler
 from receiver.inbox.look import Look
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import Run
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_consume
-from receiver.testing import make_event
+from receiver.testing import QUEUE_ID, make_event
 from tests.support.database import admin
+from tests.support.receiver.process import cancelled_task
 
 TASK = "c" * 32
 
 
 @asynccontextmanager
-async def examined(receiver, counts, name):
-    """Repeat the block's SELECTs of the two tables in a session whose counters can be read."""
+async def examined(dsn, counts, name, tables=(" receiver_inbox", " receiver_task_views")):
+    """Repeat the block's SELECTs of some tables in a session whose counters can be read."""
     with patch.object(Statement, "sql", autospec=True, side_effect=Statement.sql) as sent:
         yield
     texts = [Statement.sql(*call.args).decode() for call in sent.call_args_list]
-    async with admin.session(receiver.dsns.admin) as session:
+    async with admin.session(dsn) as session:
         for text in texts:
-            if text.startswith("SELECT") and (" receiver_inbox" in text or " receiver_task_views" in text):
+            if text.startswith("SELECT") and any(table in text for table in tables):
                 before = await reads(session)
                 await session.sql(text)
                 counts[name] = counts.get(name, 0) + await reads(session) - before
@@ -73,17 +80,17 @@ async def test_the_cost_follows_the_work(receiver, variables):
         counts = {}
         await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
         look = Look(lane, **settings.scope)
-        async with examined(receiver, counts, "rebuild-view"), Reader(settings.dsn, task_id=TASK) as reader:
+        async with examined(receiver.dsns.admin, counts, "rebuild-view"), Reader(settings.dsn, task_id=TASK) as reader:
             await rebuild(reader, lane, *await reader.scopes())
         assert (await look.view(TASK))[1:4] == (2, late.event_id, 2)
-        async with examined(receiver, counts, "status"):
+        async with examined(receiver.dsns.admin, counts, "status"):
             assert (await collect(settings, None))["stored_last_24_h"] == 2
-        async with examined(receiver, counts, "tail"):
+        async with examined(receiver.dsns.admin, counts, "tail"):
             assert [one.event_id for one in (await Tail(look).next(1))[0]] == [late.event_id]
         with closing(Index()) as index:
-            run = Run(lane, index, settings.scope, name, nothing)
-            await run.read_inbox((await run.begin()).begun, lambda _: None)
-            async with examined(receiver, counts, "reprocess"):
+            run = Run(lane, index, settings.scope, name, Handler(nothing))
+            await run.read_inbox(await run.begin(), lambda _: None)
+            async with examined(receiver.dsns.admin, counts, "reprocess"):
                 assert (await run.step()).processed
         return counts
 
@@ -96,3 +103,42 @@ async def test_the_cost_follows_the_work(receiver, variables):
     older = await measure("older")
     assert len(older) == 4
     assert min(older.values()) > 1600, older
+
+
+@pytest.mark.long
+async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent(receiver):
+    lane, counts, scope = receiver.lane(), {}, {"consumer_name": "view", "queue_id": QUEUE_ID}
+    for size, more in ((300, 300), (3000, 2700)):
+        async with InboxQueue(Store(lane, **scope)) as queue:
+            await asyncio.gather(*(queue.apply(make_event(1), deadline=lease_clock.now() + 600) for _ in range(more)))
+        await receiver.sql("ANALYZE TABLE receiver_inbox")
+        with closing(Index()) as index:
+            run = Run(lane, index, scope, str(size), Handler(nothing))
+            async with examined(receiver.dsns.admin, counts, size):
+                await run.read_inbox(await run.begin(), lambda _: None)
+                while not (await run.step()).finished:
+                    pass
+    print(counts)
+    assert all(size <= count <= 4 * size for size, count in counts.items()), counts
+
+
+@pytest.mark.long
+async def test_a_replay_of_the_last_moment_does_not_read_what_is_older(variables, api, platform_dsn):
+    counts, subscription_id, old = {}, variables["ORBIT_SUBSCRIPTION_ID"], "'2020-01-01'"
+    for size, more in ((200, 200), (2000, 1800)):
+        for _ in range(more // 100):
+            made = await api.submit_many(*((new_id(), api.task()) for _ in range(100)))
+            await asyncio.gather(*(api.cancel(one["accepted"]["task"]["task_id"]) for one in made))
+        await admin.sql(platform_dsn, f"UPDATE deliveries SET state = 'ACKED', created_at = {old}")
+        await admin.sql(platform_dsn, f"UPDATE events SET occurred_at = {old}")
+        await admin.sql(platform_dsn, "ANALYZE TABLE deliveries, events")
+        await cancelled_task(api)
+        async with (
+            OrbitClient.from_environment(variables) as client,
+            examined(platform_dsn, counts, size, (" deliveries",)),
+        ):
+            since = datetime.now(UTC) - timedelta(minutes=5)
+            page = await client.list_replay(subscription_id, source=ReplaySource.SUBSCRIBED, since=since)
+        assert (len(page.entries), page.total) == (1, 1)
+    print(counts)
+    assert 0 < counts[200] <= counts[2000] <= counts[200] + 20, counts

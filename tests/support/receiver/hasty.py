@@ -4,5 +4,5 @@ from receiver.cli import main
 from receiver.repair.loss import watch
 
 if __name__ == "__main__":
-    watch.EVERY_S = watch.QUIET_S = 0.2
+    watch.EVERY_S = 0.2
     main()

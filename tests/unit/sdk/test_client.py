@@ -246,6 +246,22 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         SUBSCRIPTION | {"binding": BINDING},
     ),
+    "note_replayed": (
+        lambda client: client.note_replayed(ID, [ID]),
+        "POST",
+        f"/v1/subscriptions/{ID}/events/replayed",
+        {"event_ids": [ID]},
+        None,
+        {"added": 1},
+    ),
+    "list_removed": (
+        lambda client: client.list_removed(ID),
+        "GET",
+        f"/v1/subscriptions/{ID}/removed",
+        None,
+        None,
+        {"entries": []},
+    ),
     "list_acknowledged": (
         lambda client: client.list_acknowledged(ID),
         "POST",

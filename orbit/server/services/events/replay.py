@@ -1,4 +1,4 @@
-"""Read the frozen events of a subscription again. This changes no delivery.
+"""Read the frozen events of a subscription again. This changes no delivery, but can add acknowledged ones.
 
 A caller sees nothing that it could not get in another way: the subscription's own events, and with tasks:read the
 earlier ones of its application's tasks.
@@ -6,14 +6,14 @@ earlier ones of its application's tasks.
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import UNSET
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.http.replay import EventTexts, ReplayEntry, ReplayPage, ReplaySource
-from orbit.protocol.json.values import format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
+from orbit.protocol.json.values import format_time, new_id, parse_counter, parse_id, parse_time
 from orbit.server.records import replay as sql
 from orbit.server.services.access import Permission, require
 from orbit.server.services.events.subscriptions import load
@@ -50,6 +50,7 @@ class _Found(NamedTuple):
 class _Reader(NamedTuple):
     tx: Transaction
     viewer: dict[str, Any]
+    transaction_s: float
 
     async def fetch(self, statement: Statement, **given: Any) -> list[tuple[Any, ...]]:
         values = self.viewer | given
@@ -63,7 +64,7 @@ async def list_page(platform: Platform, caller: Caller, subscription_id: str, wa
     find = _of_task if wanted.task_id else _earlier if wanted.source is ReplaySource.EARLIER else _delivered
 
     async def work(tx: Transaction) -> ReplayPage:
-        reader = await _reader(tx, caller, subscription_id)
+        reader = await _reader(platform, tx, caller, subscription_id)
         found = await find(reader, wanted)
         ((removed_until,),) = await reader.fetch(sql.REMOVED_UNTIL)
         return ReplayPage(
@@ -85,7 +86,7 @@ async def read(platform: Platform, caller: Caller, subscription_id: str, event_i
     """Read as many of the first events as fit into one answer. Raises ApiError. Safe to cancel."""
 
     async def work(tx: Transaction) -> EventTexts:
-        reader = await _reader(tx, caller, subscription_id)
+        reader = await _reader(platform, tx, caller, subscription_id)
         sizes: dict[str, int] = dict(await reader.fetch(sql.SIZES, event_ids=event_ids))
         first = event_ids[: fitting((sizes.get(one, 0) for one in event_ids), platform.limits.batch_read_bytes)]
         visible = [one for one in first if one in sizes]
@@ -95,7 +96,47 @@ async def read(platform: Platform, caller: Caller, subscription_id: str, event_i
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
-async def _reader(tx: Transaction, caller: Caller, subscription_id: str) -> _Reader:
+async def removed(platform: Platform, caller: Caller, subscription_id: str) -> RemovedEvents:
+    """List the last acknowledged events that retention has removed. Raises ApiError. Safe to cancel."""
+
+    async def work(tx: Transaction) -> RemovedEvents:
+        rows = await (await _reader(platform, tx, caller, subscription_id)).fetch(sql.REMOVED)
+        return RemovedEvents(entries=[ReplayEntry(event_id=one, occurred_at=format_time(at)) for one, at in rows])
+
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+
+
+async def note_replayed(platform: Platform, caller: Caller, subscription_id: str, event_ids: list[str]) -> Replayed:
+    """Give events from before the subscription an acknowledged delivery, so that their consumer can notice their loss.
+
+    Others are left alone. Raises ApiError and the errors of `LanePool.run`. Safe to cancel and to repeat.
+    """
+    require(caller, Permission.TASKS_READ)
+
+    async def work(tx: Transaction) -> Replayed:
+        budget = (await load(tx, caller, subscription_id, lock=True)).attempt_budget  # one such call at a time
+        reader = await _reader(platform, tx, caller, subscription_id)
+        events = await reader.fetch(sql.WITHOUT_DELIVERY, event_ids=event_ids)
+        held = set(await reader.fetch(sql.HOLD_TASKS, task_ids=[one[1] for one in events])) if events else set()
+        rows = [
+            {
+                "delivery_id": new_id(),
+                "subscription_id": subscription_id,
+                "event_id": event_id,
+                "attempt_budget": budget,
+            }
+            | dict.fromkeys(("created_at", "updated_at", "acked_at"), now)
+            for event_id, task_id, now in events
+            if (task_id,) in held
+        ]
+        if rows:
+            await tx.execute(sql.ADD_ACKED.of(rows))
+        return Replayed(added=len(rows))
+
+    return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
+
+
+async def _reader(platform: Platform, tx: Transaction, caller: Caller, subscription_id: str) -> _Reader:
     subscription = await load(tx, caller, subscription_id)
     viewer = {
         "subscription_id": subscription_id,
@@ -104,14 +145,28 @@ async def _reader(tx: Transaction, caller: Caller, subscription_id: str) -> _Rea
         # No task's application equals NULL.
         "application_id": caller.application_id if Permission.TASKS_READ.value in caller.permissions else None,
     }
-    return _Reader(tx, viewer)
+    return _Reader(tx, viewer, platform.limits.transaction_s)
 
 
 async def _delivered(reader: _Reader, wanted: Wanted) -> _Found:
-    number = 0 if wanted.after is None else parse_counter(wanted.after, "after")
+    number = await _last_before(reader, wanted.since) if wanted.after is None else parse_counter(wanted.after, "after")
     rows = await reader.fetch(sql.DELIVERIES[wanted.source], number=number, page=PAGE)
-    total = None if number else (await reader.fetch(sql.COUNT_DELIVERIES))[0][0]
+    total = None if wanted.after else (await reader.fetch(sql.COUNT_DELIVERIES, number=number))[0][0]
     return _Found(rows, len(rows), str(rows[-1][3]) if len(rows) == PAGE else None, total)
+
+
+async def _last_before(reader: _Reader, since: datetime) -> int:
+    """Return a number up to which all deliveries are of events from before a time."""
+    if since <= _LONG_AGO + timedelta(days=1):
+        return 0
+    # A delivery has its time from the beginning of its transaction, and its number from the end.
+    before = since - timedelta(seconds=reader.transaction_s)
+    low, high = 0, (await reader.fetch(sql.LAST_ACKED))[0][0] or 0
+    while low < high:
+        middle = (low + high + 1) // 2
+        rows = await reader.fetch(sql.NEXT_ACKED, number=middle)
+        low, high = (rows[0][0], high) if rows and rows[0][1] < before else (low, middle - 1)
+    return low
 
 
 async def _earlier(reader: _Reader, wanted: Wanted) -> _Found:

@@ -13,7 +13,7 @@ import msgspec
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.tasks import Binding, CreateSubscription, EventType, Subscription, SubscriptionPage
 from orbit.protocol.json.values import format_time, new_id
-from orbit.server.decide.binding import may_bind
+from orbit.server.decide.binding import earlier_names, may_bind
 from orbit.server.decide.subscription import digest, earlier_digests
 from orbit.server.records import names, queues
 from orbit.server.records import subscriptions as sql
@@ -88,6 +88,7 @@ async def create(
                 "created_at": now,
                 "updated_at": now,
                 "binding": None,
+                "earlier_names": None,
             },
         )
         await tx.execute(queues.COUNT_SUBSCRIPTION, {"id": request.queue_id})
@@ -170,6 +171,8 @@ async def bind(
         if row.binding == wanted or not (force or may_bind(row.binding, wanted)):
             return row
         await tx.execute(sql.SET_BINDING, {"id": subscription_id, "binding": msgspec.json.encode(wanted).decode()})
+        if (earlier := earlier_names(row.earlier_names, row.binding, wanted)) != row.earlier_names:
+            await tx.execute(sql.SET_EARLIER_NAMES, {"id": subscription_id, "earlier_names": " ".join(earlier)})
         return await load(tx, caller, subscription_id)
 
     return _shown(await platform.pool.run_again(work, budget_s=platform.limits.transaction_s))
@@ -206,4 +209,5 @@ def _shown(row: SubscriptionRow) -> Subscription:
         created_at=format_time(row.created_at),
         updated_at=format_time(row.updated_at),
         binding=row.binding or msgspec.UNSET,
+        earlier_names=list(row.earlier_names) or msgspec.UNSET,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.protocol.http.replay import EventTexts, ReadEvents, ReplayPage, ReplaySource
+from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
 from orbit.protocol.json.values import parse_id, parse_time
 from orbit.server.services.access import Permission
 from orbit.server.services.events import replay
@@ -51,5 +51,24 @@ REPLAY: Final = (
         handler=lambda call: replay.read(call.platform, call.caller, call.id, call.request.event_ids),
         request=ReadEvents,
         response=EventTexts,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/events/replayed",
+        name="noteReplayed",
+        summary="Record events from before the subscription as acknowledged. This also needs tasks:read.",
+        permission=Permission.EVENTS_CONSUME,
+        handler=lambda call: replay.note_replayed(call.platform, call.caller, call.id, call.request.event_ids),
+        request=ReadEvents,
+        response=Replayed,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/subscriptions/{subscription_id}/removed",
+        name="listRemoved",
+        summary="List the last acknowledged events that retention has removed.",
+        permission=Permission.EVENTS_READ,
+        handler=lambda call: replay.removed(call.platform, call.caller, call.id),
+        response=RemovedEvents,
     ),
 )

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -96,6 +97,20 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     assert counts(again) == (0, {"applied": 1, "pruned": 8})
     assert ["2020-01-01T" in str(one.said) for one in (again, recent)] == [True, False]
     assert await orders(receiver) == once | {new: 1}
+
+
+async def test_a_time_is_understood_or_refused_and_the_understood_one_is_printed(ran, join):
+    in_the_east = datetime.now(UTC) + timedelta(hours=7)
+    understood = {
+        "2026-01-02+08:00": "2026-01-01T16:00:00",
+        "2026-01-02Z": "2026-01-02T00:00:00",
+        "20260102T0304": "2026-01-02T03:04:00",
+        "2026-01-02T03:04:05-01:00": "2026-01-02T04:04:05",
+        **dict.fromkeys(("1796112000000", "1767225600", f"{in_the_east:%Y-%m-%dT%H:%M}")),
+    }
+    answers = await ran(*(f"replay --dry-run --since {text}" for text in understood), variables=await join())
+    for (text, time), answer in zip(understood.items(), answers, strict=True):
+        assert answer.code == 2 if time is None else time in answer.said[0], text
 
 
 async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):

@@ -74,6 +74,23 @@ async def test_a_fixed_handler_repairs_what_its_bug_wrote(ran, receiver, store):
     assert retry.event_id in refused.said[-1]
 
 
+async def test_keys_have_their_turn_as_they_were_stored_but_a_run_of_an_earlier_release_goes_on_by_name(
+    ran, receiver, store
+):
+    events = {number: (await store(number, key=f"count-{number}")).event_id for number in range(1, 13)}
+    variables = variables_without_orbit(receiver.dsns.run)
+    await ran(f"{RUN}counted", variables=variables)
+    assert await calls(receiver) == list(events.values())
+
+    await receiver.sql("DELETE FROM calls")
+    await receiver.sql(
+        "UPDATE receiver_state SET value = JSON_OBJECT('begun', value->>'$.begun', 'after', 'key count-12',"
+        " 'finished', FALSE, 'processed', 4, 'stale', 0, 'pruned', 0)"
+    )
+    (answer,) = await ran(f"{RUN}counted", variables=variables)
+    assert (answer.out, await calls(receiver)) == ("processed=12 stale=0 pruned=0\n", list(events.values())[1:9])
+
+
 async def test_after_a_kill_two_processes_finish_the_run_together(receiver, store, tmp_path):
     events = [(await store(number, key=f"k{number:02}")).event_id for number in range(60)]
     gate = tmp_path / "gate"
@@ -123,6 +140,7 @@ async def test_what_a_receiver_writes_during_the_call_stays(ran, receiver, store
         new = await store({"key": "x", "task_id": "y"}, fixed, key=key, **members)
         await store(3, fixed, key="later")
         gate.unlink()
-        assert (await run)[0].code == 0
+        (answer,) = await run
+    assert (answer.code, [line.split()[0] for line in answer.said]) == (0, ["1"] if old.key else [])  # both have had
     assert await orders(receiver) == {key: new.result, "later": "3"}
     assert await calls(receiver) == ([old.event_id, new.event_id] if old.key else [])

@@ -1,0 +1,53 @@
+"""Which events need not be in the inbox. A replay leaves them out, and no check counts them as lost."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from receiver.inbox import event_sql
+from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.state import CALL_S, pruned_until
+from receiver.quarantine.rows import Quarantine
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+
+
+class Excuses(NamedTuple):
+    """What the database says of some events, under the receiver's name and its earlier ones."""
+
+    stored: set[str]
+    discarded: set[str]
+    pruned_until: datetime | None
+
+    def of(self, event_id: str, occurred_at: datetime | None) -> Literal["duplicate", "discarded", "pruned"] | None:
+        """Return why an event need not be stored now, or None."""
+        if event_id in self.stored:
+            return "duplicate"
+        if event_id in self.discarded:
+            return "discarded"
+        return "pruned" if self.pruned_until and occurred_at and occurred_at <= self.pruned_until else None
+
+
+async def read_excuses(
+    lanes: Lane | LanePool, scope: Mapping[str, str], earlier_names: Sequence[str], event_ids: Collection[str]
+) -> Excuses:
+    """Raises NotCommitted. Safe to cancel."""
+    scopes = [{**scope, "consumer_name": name} for name in (scope["consumer_name"], *earlier_names)]
+    stored: set[str] = set()
+    discarded: set[str] = set()
+    times = []
+    for one in scopes:
+        rest = [event_id for event_id in event_ids if event_id not in stored]
+        stored.update(row[0] for row in await Rows(lanes, one, CALL_S).fetch(event_sql.AMONG, event_ids=rest))
+    if rest := [event_id for event_id in event_ids if event_id not in stored]:
+        for one in scopes:
+            discarded |= await Quarantine(lanes, **one).discarded_among(rest)
+            # Only after the inbox: a prune records its time before it removes rows.
+            times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_S)))
+    return Excuses(stored, discarded, max(filter(None, times), default=None))

@@ -1,0 +1,101 @@
+"""Find lost events that no replay can bring back, because Orbit's retention has removed them too.
+
+Orbit keeps the ids of the last acknowledged events that it has removed. A database that went back to before any removed
+event lacks the last ones. Those ids are replaced in time, so what was once found missing is noted in `receiver_state`,
+until it is stored or a person dismisses it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.protocol.json.values import parse_time
+from receiver.inbox import state
+from receiver.inbox.access import if_migrated
+from receiver.repair.loss.excused import read_excuses
+from receiver.repair.loss.frozen import frozen
+from receiver.setup.binding import unless_older
+from receiver.setup.names import names_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient
+
+MOST: Final = 500
+"""So many ids of each kind fit into the note. One is enough to report a loss."""
+
+
+class _Note(msgspec.Struct, frozen=True):
+    missing: tuple[str, ...] = ()
+    dismissed: tuple[str, ...] = ()
+
+
+class Gone:
+    """The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat."""
+
+    def __init__(
+        self, client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
+    ) -> None:
+        self._client = client
+        self._lanes = lanes
+        self._scope = scope
+        self._subscription_id = subscription_id
+        self._name = f"lost:{subscription_id}"
+
+    async def find(self) -> list[str]:
+        """Return the ids of such events. There can be more."""
+        return (await self._look())[1]
+
+    async def note(self, missing: Sequence[str] = ()) -> list[str]:
+        """Like `find`, but remember them, and also events that are `missing` while Orbit still has them."""
+        before, gone, kept = await self._look()
+        await self._save(before, _Note(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MOST], before.dismissed))
+        return gone
+
+    async def dismiss(self) -> list[str]:
+        """Like `find`, but stop reporting them."""
+        before, gone, kept = await self._look()
+        await self._save(before, _Note(tuple(kept), (*gone, *before.dismissed)[: 2 * MOST]))
+        return gone
+
+    async def removed_until(self) -> str | None:
+        """Return up to when Orbit has removed finished tasks, whose events nothing can be compared with."""
+        page = await unless_older(self._client.list_replay(self._subscription_id, task_id="0" * 32))
+        return None if page is None else page.removed_until or None
+
+    async def _look(self) -> tuple[_Note, list[str], list[str]]:
+        """Return the note, and of the events that are not stored those that Orbit lacks, and those that it has."""
+        note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _Note()
+        removed = await unless_older(self._client.list_removed(self._subscription_id))
+        times: dict[str, datetime | None] = {
+            one.event_id: parse_time(one.occurred_at, "occurred_at") for one in (removed.entries if removed else ())
+        }
+        # A prune is no excuse for an event that was known to be missing.
+        times |= dict.fromkeys(note.missing)
+        if not times:
+            return note, [], []
+        names = await names_of(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
+        excuses = await read_excuses(self._lanes, self._scope, names.others, times)
+        absent = [one for one, at in times.items() if not excuses.of(one, at) and one not in note.dismissed]
+        kept = {event.event_id async for event in frozen(self._client, self._subscription_id, absent)}
+        return note, [one for one in absent if one not in kept], [one for one in absent if one in kept]
+
+    async def _load(self, transaction: Transaction) -> _Note:
+        return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_Note)
+
+    async def _save(self, before: _Note, note: _Note) -> None:
+        if note != before and await state.usable(self._lanes) is None:
+            await self._lanes.run(partial(self._write, before, note), budget_s=state.CALL_S)
+
+    async def _write(self, before: _Note, note: _Note, transaction: Transaction) -> None:
+        stored = await state.setdefault(transaction, self._scope, self._name, "{}")
+        if msgspec.json.decode(stored, type=_Note) == before:  # otherwise, another process has just looked
+            await state.write(transaction, self._scope, self._name, msgspec.json.encode(note).decode())

@@ -1,0 +1,66 @@
+"""The earlier names of a subscription's receiver. A result that a handler has had under one of them is handled.
+
+Orbit remembers them, because the receiver's database can go back to before a change of the name. The database remembers
+them too, because Orbit can go back as well, and for commands that do not ask it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from receiver.inbox import state
+from receiver.inbox.access import Rows, if_migrated
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import Subscription
+
+OWNER: Final = ""
+"""The `consumer_name` of these rows in `receiver_state`, which belong to no single name."""
+PREFIX: Final = "names:"
+_SUBSCRIPTIONS_MOST: Final = 1000
+
+
+class Names(msgspec.Struct, frozen=True):
+    """What the database knows of one subscription. `earlier` can have the current name, too."""
+
+    current: str
+    earlier: tuple[str, ...] = ()
+
+    @property
+    def others(self) -> tuple[str, ...]:
+        """The earlier names without the current one."""
+        return tuple(name for name in self.earlier if name != self.current)
+
+
+def merged(current: str, *earlier: Iterable[str]) -> Names:
+    """Return the names of several sources together. No I/O."""
+    return Names(current, tuple(sorted({name for names in earlier for name in names})))
+
+
+async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
+    """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
+    rows = Rows(lane, {"consumer_name": OWNER, "queue_id": queue_id}, state.CALL_S)
+    found = await if_migrated(rows.fetch(state.NAMED_LIKE, pattern=f"{PREFIX}%", most=_SUBSCRIPTIONS_MOST))
+    return {name.removeprefix(PREFIX): msgspec.json.decode(value, type=Names) for name, value, _ in found or ()}
+
+
+async def names_of(lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None) -> Names:
+    """Return what both sides know. Without `subscription`, only the database is asked. Raises NotCommitted."""
+    name, known = scope["consumer_name"], await recorded(lane, scope["queue_id"])
+    if subscription is None:
+        return merged(name, *(one.earlier for one in known.values() if one.current == name))
+    local = known.get(subscription.subscription_id, Names(name))
+    return merged(name, local.earlier, subscription.earlier_names or ())
+
+
+async def record(transaction: Transaction, queue_id: str, subscription_id: str, names: Names) -> None:
+    """Store the names of a subscription."""
+    scope = {"consumer_name": OWNER, "queue_id": queue_id}
+    await state.write(transaction, scope, PREFIX + subscription_id, msgspec.json.encode(names).decode())

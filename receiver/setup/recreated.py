@@ -1,0 +1,118 @@
+"""Notice that tables were dropped and created again, as the restore of a dump does it with one after the other.
+
+Meanwhile, some tables have gone back and others have not, so whatever is stored ends up twice or not at all. Nothing
+tells when a restore is over, so a person must.
+
+MySQL also gives a table a new CREATE_TIME for ALTER TABLE. That differs from a restore in that it changes the table's
+definition. A transaction that has written to a table keeps it from being dropped, so a look at its end misses nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.mysql.connection.session import SERVER_ID
+from orbit.mysql.statement import Statement
+from receiver.inbox import state
+from receiver.inbox.schema import SHAPES
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from orbit.mysql.transaction import Transaction
+
+OVER: Final = "restore_over"
+"""In `receiver_state`: the times of the tables at the last `receiver replay`."""
+
+_TABLES: Final = (
+    f"SELECT {SERVER_ID}, TABLE_NAME, CAST(CREATE_TIME AS CHAR) FROM information_schema.TABLES"  # noqa: S608 - constant
+    " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_TYPE = 'BASE TABLE'"
+)
+_ALL: Final = Statement(_TABLES)
+_NAMED: Final = Statement(f"{_TABLES} AND TABLE_NAME IN (%s)", ("names",))
+_NEWEST: Final = Statement(f"{_TABLES} ORDER BY CREATE_TIME DESC LIMIT 600")  # these fit into a value
+_PARTS: Final = {
+    "TABLES": "ENGINE, TABLE_COLLATION, CREATE_OPTIONS, TABLE_COMMENT",
+    "COLUMNS": "COLUMN_NAME, ORDINAL_POSITION, COLUMN_TYPE, IS_NULLABLE, COLUMN_DEFAULT, COLLATION_NAME, EXTRA,"
+    " COLUMN_COMMENT",
+    "STATISTICS": "INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, NON_UNIQUE, IS_VISIBLE",
+    "TABLE_CONSTRAINTS": "CONSTRAINT_NAME, CONSTRAINT_TYPE",
+    "PARTITIONS": "PARTITION_NAME, PARTITION_DESCRIPTION",
+}
+# SHOW CREATE TABLE would fail for a table that was just dropped, or of which the account may only use some columns.
+_DEFINITIONS: Final = [
+    Statement(
+        f"SELECT TABLE_NAME, {columns} FROM information_schema.{view}"  # noqa: S608 - constants
+        " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN (%s)",
+        ("names",),
+    )
+    for view, columns in _PARTS.items()
+]
+
+
+@dataclass(slots=True)
+class _Table:
+    created: str
+    definitions: set[int]
+    """Hashes of all that it has had, because a restore can also undo a migration."""
+    recreated: bool = False
+
+
+class Tables:
+    """What one process has seen of its database's tables. The methods raise StatementFailed, and are safe to cancel."""
+
+    def __init__(self) -> None:
+        self._server = ""
+        self._known: dict[str, _Table] = {}
+        self._used: set[str] = {name.upper() for name in SHAPES}
+
+    def recreated(self, over: str | None = None) -> list[str]:
+        """Return those of ours, and of those that the handler has written to, that were created again. No I/O.
+
+        `over` is the value of OVER, with which a person has accepted the tables as they were then.
+        """
+        found = {name: one for name, one in self._known.items() if one.recreated}
+        accepted = msgspec.json.decode(over, type=dict[str, str]) if found and over else {}
+        for name, one in found.items():
+            one.recreated = accepted.get(name) != one.created
+        return sorted(name for name, one in found.items() if one.recreated and name.upper() in self._used)
+
+    def accept(self) -> None:
+        """Take the tables as they were last seen."""
+        for one in self._known.values():
+            one.recreated = False
+
+    async def look(self, transaction: Transaction, written: Collection[str] | None = None) -> None:
+        """Look at all tables, or only at ours and those that a transaction has `written`."""
+        self._used.update(written or ())
+        if written is None or not self._known:
+            rows = await transaction.fetch(_ALL)
+        else:
+            names = {*SHAPES, *(name for name in self._known if name.upper() in written)}
+            rows = await transaction.fetch(_NAMED, {"names": sorted(names)})
+        if rows and rows[0][0] != self._server:  # after a failover, the same tables have other times
+            self._server, self._known = rows[0][0], {name: one for name, one in self._known.items() if one.recreated}
+        times = {name: at for _, name, at in rows if name not in self._known or self._known[name].created != at}
+        for name, definition in (await _definitions(transaction, list(times)) if times else {}).items():
+            known = self._known.setdefault(name, _Table(times[name], {definition}))
+            if known.created != times[name]:  # unless it is new, or another transaction has just seen it
+                known.recreated |= definition in known.definitions
+                known.created = times[name]
+                known.definitions.add(definition)
+
+
+async def declare_over(transaction: Transaction, scope: Mapping[str, str]) -> None:
+    """Let running receivers accept the tables as they are now."""
+    times = {name: created for _, name, created in await transaction.fetch(_NEWEST)}
+    await state.write(transaction, scope, OVER, msgspec.json.encode(times).decode())
+
+
+async def _definitions(transaction: Transaction, names: list[str]) -> dict[str, int]:
+    parts: dict[str, set[tuple[object, ...]]] = {name: set() for name in names}
+    for statement in _DEFINITIONS:
+        for row in await transaction.fetch(statement, {"names": names}):
+            parts.get(row[0], set()).add(row)
+    return {name: hash(frozenset(rows)) for name, rows in parts.items()}

@@ -1,0 +1,152 @@
+"""Random sequences of results, failures, restores and repairs: `make repairs SEED=7 SEQUENCES=500`.
+
+After each one, the machine does what `status` advises. Then no result has two rows in the user's table. Each has one,
+unless a check fails and names the loss. And without a loss that cannot be repaired, the checks pass.
+"""
+
+import json
+import re
+import shlex
+import sys
+
+import hypothesis
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
+
+from tests.support.repairs.scene import EARLIER, failing, scene
+
+STEPS = 14
+ADVICE = re.compile(r"receiver (replay --missing|quarantine redeliver.*|quarantine discard --cause .*)$")
+
+
+class Repairs(RuleBasedStateMachine):
+    def __init__(self, scene):
+        super().__init__()
+        scene.reset()
+        self.scene = scene
+        self.expected = set()
+        """The keys of the results that Orbit has, or has had and removed, for this receiver."""
+        self.backups, self.orbit_backups = [], []
+        self.removed = self.orbit_went_back = self.went_back = False
+
+    @initialize(number=st.integers(1, 3))
+    def begin(self, number):
+        self.results(number, consume=True)
+        self.backup()
+        self.backup_orbit()
+
+    @rule(number=st.integers(1, 3), consume=st.booleans())
+    def results(self, number, consume):
+        self.expected.update(self.scene.results(number))
+        if consume:
+            self.consume()
+
+    @rule()
+    def failure(self):
+        (key,) = self.scene.results(1)
+        self.expected.add(key)
+        failing.add(key)
+        self.consume()
+
+    @rule()
+    def repair_the_handler(self):
+        failing.clear()
+
+    @rule()
+    def consume(self):
+        if not self.scene.consume():
+            assert self.orbit_went_back or self.went_back, "the start was refused"
+            self.scene.rename(self.scene.variables["RECEIVER_NAME"])  # as the refusal advises
+            assert self.scene.consume()
+
+    @rule(number=st.integers(1, 3))
+    def kill(self, number):
+        self.results(number, consume=True)
+        self.scene.lose_acknowledgements(number)
+
+    @rule()
+    def backup(self):
+        self.backups.append(self.scene.ours.dump())
+
+    @rule(which=st.integers(0, 3))
+    def restore(self, which):
+        self.scene.ours.restore(self.backups[which % len(self.backups)])
+        self.went_back = True
+
+    @rule()
+    def backup_orbit(self):
+        self.orbit_backups.append((self.scene.orbit.dump(), set(self.expected)))
+
+    @rule(which=st.integers(0, 3))
+    def restore_orbit(self, which):
+        dump, expected = self.orbit_backups[which % len(self.orbit_backups)]
+        self.scene.orbit.restore(dump)
+        self.expected, self.orbit_went_back = set(expected), True
+
+    @rule(name=st.sampled_from("abc"))
+    def rename(self, name):
+        self.scene.rename(name)
+
+    @rule(options=st.sampled_from([(), ("--tasks",)]))
+    def prune(self, options):
+        self.scene.prune(*options)
+
+    @rule()
+    def retention(self):
+        self.scene.retention()
+        self.removed = True
+
+    @precondition(lambda _: failing)
+    @rule()
+    def discard(self):
+        for line in self.scene.run("quarantine list --json").stdout.splitlines():
+            refused = json.loads(line)
+            if self.scene.run("quarantine", "discard", refused["delivery_id"]).exit_code == 0:
+                self.expected.discard(refused["key"])
+
+    @rule(option=st.sampled_from(["--missing", "--all", "--since=1h"]))
+    def replay(self, option):
+        before = self.scene.rows()
+        self.scene.run("replay", option)
+        self.expected.update(self.scene.rows().keys() - before.keys() & set(EARLIER))
+
+    def teardown(self):
+        if sys.exception() is not None:
+            return
+        failing.clear()
+        for _ in range(3):
+            self.consume()
+            problems = self.scene.problems()
+            advised = [found[1] for found in map(ADVICE.search, problems) if found]
+            if not advised:
+                break
+            for command in advised:
+                self.scene.run(*shlex.split(command))
+        rows, verified = self.scene.rows(), self.scene.run("verify --platform")
+        said = "\n".join([*problems, verified.stdout])
+        assert [key for key, number in rows.items() if number > 1] == [], "results have two rows"
+        if lost := self.expected - rows.keys():
+            assert self.removed, f"a replay could have brought back {lost}: {said}"
+            assert re.search("are lost|not_compared|prune --tasks|: invalid", said), f"nothing names the loss of {lost}"
+        elif not self.orbit_went_back:
+            assert (problems, verified.exit_code) == ([], 0), f"a false alarm: {said}"
+
+
+def run(seed, sequences):
+    """Raise AssertionError with a short sequence that ends wrongly."""
+    settings = hypothesis.settings(
+        max_examples=sequences,
+        stateful_step_count=STEPS,
+        deadline=None,
+        database=None,
+        derandomize=False,
+        suppress_health_check=list(hypothesis.HealthCheck),
+        report_multiple_bugs=False,
+    )
+    with scene() as made:
+        run_state_machine_as_test(hypothesis.seed(seed)(lambda: Repairs(made)), settings=settings)
+
+
+if __name__ == "__main__":
+    run(*map(int, sys.argv[1:]))
+    print(f"{sys.argv[2]} sequences ended rightly")
