@@ -167,6 +167,12 @@ HANDLER ?= orm
 chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=django
 	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $(HANDLER)
 
+SEQUENCES ?= 100
+
+.PHONY: repairs
+repairs: $(installed) ## Mix restores, renames, prunes and replays at random, and check every row: SEED=7 SEQUENCES=500
+	@python -m tests.support.repairs.machine $(SEED) $(SEQUENCES)
+
 .PHONY: failover
 failover: $(installed) ## Kill, cut off and restart the servers of a replicated MySQL at work, and print figures
 	@python -m tests.support.failover

@@ -21,7 +21,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.inbox import state
-from receiver.inbox.access import again
+from receiver.inbox.access import again, if_migrated
 from receiver.setup import names
 from receiver.setup.startup import CALL_S, MIGRATE
 
@@ -174,6 +174,9 @@ async def _remember_names(
     if known.earlier and known != (await names.recorded(lane, queue_id)).get(settings.subscription_id):
         work = partial(names.record, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
         await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+    if known.others:
+        move = partial(names.take_over_refused, queue_id=queue_id, names=known)
+        await if_migrated(again(lambda: lane.run(move, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True))
 
 
 async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:

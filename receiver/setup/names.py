@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from receiver.inbox import state
-from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -25,6 +25,12 @@ OWNER: Final = ""
 """The `consumer_name` of these rows in `receiver_state`, which belong to no single name."""
 PREFIX: Final = "names:"
 _SUBSCRIPTIONS_MOST: Final = 1000
+_TAKE_OVER: Final = sql(
+    "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
+    " AND queue_id = $queue_id AND NOT EXISTS (SELECT 1 FROM receiver_inbox AS i"
+    " WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id AND i.event_id = q.event_id"
+    " AND i.event_sha256 = q.event_sha256)"
+)
 
 
 class Names(msgspec.Struct, frozen=True):
@@ -64,3 +70,8 @@ async def record(transaction: Transaction, queue_id: str, subscription_id: str, 
     """Store the names of a subscription."""
     scope = {"consumer_name": OWNER, "queue_id": queue_id}
     await state.write(transaction, scope, PREFIX + subscription_id, msgspec.json.encode(names).decode())
+
+
+async def take_over_refused(transaction: Transaction, queue_id: str, names: Names) -> None:
+    """Move the refused and discarded events of the earlier names to the current one, to which they now come."""
+    await transaction.execute(_TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id})

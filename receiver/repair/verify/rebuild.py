@@ -55,7 +55,7 @@ async def rebuild(
             able = [fault for fault in faults if repairable(fault)]
             refused = await reader.refused(scope) if able and not include_refused else []
             chosen = [fault for fault in able if not contested(fault, refused)]
-            left += len(faults) - len(able)
+            left += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(able)  # its view is right
             left_out |= {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})

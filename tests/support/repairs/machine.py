@@ -133,7 +133,7 @@ class Repairs(RuleBasedStateMachine):
 
 
 def run(seed, sequences):
-    """Raise AssertionError with a short sequence that ends wrongly."""
+    """Raise AssertionError with a sequence that ends wrongly."""
     settings = hypothesis.settings(
         max_examples=sequences,
         stateful_step_count=STEPS,
@@ -141,6 +141,7 @@ def run(seed, sequences):
         database=None,
         derandomize=False,
         suppress_health_check=list(hypothesis.HealthCheck),
+        phases=[hypothesis.Phase.generate],  # shrinking would take many minutes, and a sequence is short
         report_multiple_bugs=False,
     )
     with scene() as made:

@@ -69,6 +69,16 @@ def test_a_result_that_was_not_acknowledged_at_a_new_name_is_not_handled_again(s
     assert shop.rows() == dict.fromkeys(keys, 1)
 
 
+def test_a_refused_result_follows_the_name(shop):
+    failing.update(keys := shop.results(1))
+    shop.consume()
+    shop.rename("b")
+    failing.clear()
+    shop.consume()
+    shop.rename("a")
+    assert_repaired(shop, *keys)
+
+
 def test_the_cut_off_that_an_earlier_release_has_stored_keeps_its_effect(shop):
     keys, waiting = handled(shop, 2), shop.results(1)
     shop.rename("b")

@@ -60,6 +60,7 @@ async def problems(receiver: Bench) -> set[tuple[str, str | None]]:
             for scope in await reader.scopes()
             async for faults in examine(reader, scope)
             for fault in faults
+            if fault.problem != "two_ends"  # the tasks of these tests succeed again and again
         }
 
 

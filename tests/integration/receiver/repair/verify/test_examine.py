@@ -45,6 +45,7 @@ async def found(receiver: Bench, *, counted: int = PAGE) -> Found:
             for scope in await reader.scopes()
             async for faults in examine(reader, scope, counted=counted)
             for fault in faults
+            if fault.problem != "two_ends"  # the tasks of these tests succeed again and again
         }
 
 
