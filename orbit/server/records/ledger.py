@@ -125,6 +125,12 @@ _UNLEASED: Final = {
 _INSERT_DELIVERIES: Final = InsertRows(
     deliveries, ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", *_UNLEASED)
 )
+INSERT_ACKED: Final = InsertRows(
+    deliveries,
+    ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", "acked_at"),
+    {"state": "'ACKED'", "attempts": "0", "epoch": "0"},
+)
+"""For events from before a subscription that its consumer has replayed. Nothing is ever sent for them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.rows import InsertRows
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
-from orbit.server.records.tables import deliveries
 
 COUNT_MAX: Final = 500_000
 
@@ -111,8 +109,3 @@ HOLD_TASKS: Final = Statement(
     "SELECT task_id FROM tasks WHERE task_id IN (%s) ORDER BY task_id FOR SHARE", ("task_ids",)
 )
 """Keeps retention from removing them."""
-ADD_ACKED: Final = InsertRows(
-    deliveries,
-    ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", "acked_at"),
-    {"state": "'ACKED'", "attempts": "0", "epoch": "0"},
-)

@@ -105,6 +105,7 @@ OPERATIONS: Final[dict[str, Callable[[Scene, str], Awaitable[Any]]]] = {
     "grant": lambda on, key: on.client.grant(key, on.delivery_id, 3),
 }
 REPEATABLE: Final = {
+    "note_replayed",
     "bind_subscription",
     "rebind_subscription",
     "resume_subscription",

@@ -15,6 +15,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.json.values import format_time, new_id, parse_counter, parse_id, parse_time
 from orbit.server.records import replay as sql
+from orbit.server.records.ledger import INSERT_ACKED
 from orbit.server.services.access import Permission, require
 from orbit.server.services.events.subscriptions import load
 from orbit.server.services.responses import fitting
@@ -23,7 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.services.access import Caller
+    from orbit.server.records.ledger import INSERT_ACKED
+from orbit.server.services.access import Caller
 
 PAGE: Final = 1000
 ENTRIES_MAX: Final = 10_000
@@ -130,7 +132,7 @@ async def note_replayed(platform: Platform, caller: Caller, subscription_id: str
             if (task_id,) in held
         ]
         if rows:
-            await tx.execute(sql.ADD_ACKED.of(rows))
+            await tx.execute(INSERT_ACKED.of(rows))
         return Replayed(added=len(rows))
 
     return await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)

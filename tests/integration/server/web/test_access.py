@@ -109,6 +109,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listDeliveries": Asked(),
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
+    "noteReplayed": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
+    "listRemoved": Asked(),
     "listAcknowledged": Asked(body=lambda _: {}),
     "listFailures": Asked(),
     "retryFailures": Asked(body=lambda _: {}),
