@@ -47,8 +47,7 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         self.escape = self.literal = connection.escape
 
     def _get_db(self) -> Any:
-        super()._get_db()  # raises if it is closed
-        return self
+        return super()._get_db() if self.connection is None else self  # the driver refuses a closed cursor
 
     def query(self, sql: str | bytearray) -> None:
         """Send a final text."""

@@ -84,7 +84,7 @@ class Function:
         else:
             result = self._function(call.transaction, argument)
         # An async function that returns a coroutine has forgotten its `await`.
-        while functions.is_awaitable(result) and not functions.was_awaited(result):
+        while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
             frame = getattr(result, "cr_frame", None)
             result = await result
             # The traceback of a caught exception can keep the variables alive, and `watch` would see them too late.

@@ -13,7 +13,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection
 
 _CHANGES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")
 _ALLOWED: Final = frozenset(
@@ -91,7 +91,7 @@ class Guard:
         first = found[1] if (found := _FIRST_WORD.match(code)) else ""
         if first in _ALLOWED or (first == "SET" and _sets_user_variables(code)):
             self._note(sql, code)
-            if _writes(code):
+            if self._savepoints and _writes(code):
                 for one in self._savepoints.values():
                     one.shared |= one not in inside
             return None
@@ -108,7 +108,7 @@ class Guard:
         if "@" in code:
             quoted = self.opaque.pattern
             variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
-            self._variables.update(re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL))
+            self._variables.update(filter(None, re.findall(f"@@|({variable})|{quoted}", sql, re.DOTALL)))
 
     def _follow(self, statement: re.Match[str]) -> Savepoint | None:
         name = statement["name"]
@@ -129,12 +129,12 @@ class Guard:
             savepoint.rollbacks += 1
         return None
 
-    def resets(self) -> Iterator[str]:
-        """Yield the statements that remove the @variables and named locks of the checked statements."""
-        if variables := sorted(self._variables - {""}):
-            yield "SET " + ", ".join(f"{name} = NULL" for name in variables)
-        if self._locks:
-            yield "DO RELEASE_ALL_LOCKS()"
+    def resets(self) -> list[str]:
+        """Return the statements that remove the @variables and named locks of the checked statements."""
+        statements = ["DO RELEASE_ALL_LOCKS()"] if self._locks else []
+        if self._variables:
+            statements.append("SET " + ", ".join(f"{name} = NULL" for name in sorted(self._variables)))
+        return statements
 
 
 def writes(sql: str) -> bool:

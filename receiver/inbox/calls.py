@@ -124,25 +124,31 @@ class Calls:
     async def call(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
         parts = self._on_result.split(events)
-        for part in parts:
-            await self._call(transaction, part)
-        self.done += len(events) - sum(map(len, parts))
-
-    async def _call(self, transaction: Transaction, events: Sequence[Event]) -> None:
-        if self._transaction is None:
+        if parts and self._transaction is None:
             self._transaction = transaction
             ((session_id, server),) = await transaction.fetch(_WHO)
             self._session = session_id, server
-        begun = self._now()
+        # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
+        end = min(self._deadline - COMMIT_S, self._now() + self._limit_s - self.took_s)
+        async with asyncio.timeout_at(end) as limit:
+            for part in parts:
+                begun = self._now()
+                self._had_s = min(end - begun, self._short_s * len(part))
+                if self._short_s < math.inf:
+                    limit.reschedule(begun + self._had_s)
+                await self._call(transaction, part, limit, begun)
+        self.done += len(events) - sum(map(len, parts))
+
+    async def _call(
+        self, transaction: Transaction, events: Sequence[Event], limit: asyncio.Timeout, begun: float
+    ) -> None:
         self.current = events
-        self._had_s = min(self._deadline - COMMIT_S - begun, self._limit_s - self.took_s, self._short_s * len(events))
-        async with asyncio.timeout(self._had_s) as limit:
-            try:
-                self._callbacks += await self._on_result.call(transaction, events)
-            except BaseException as error:
-                if limit.expired():
-                    self.overrun = error
-                raise
+        try:
+            self._callbacks += await self._on_result.call(transaction, events)
+        except BaseException as error:
+            if limit.expired():
+                self.overrun = error
+            raise
         took_s = self._now() - begun
         if limit.expired() or took_s > self._had_s:  # it has caught its cancellation, or blocked the event loop
             self.overrun = TimeoutError()

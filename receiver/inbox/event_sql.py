@@ -26,12 +26,13 @@ ABOUT: Final = sql(
     f"SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at') FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) AND JSON_VALID(event)"
 )
-_GIVEN: Final = (
-    "JSON_TABLE($event_ids, '$[*]' COLUMNS (id VARCHAR(32) CHARACTER SET utf8mb4 PATH '$')) AS given"
-    f" LEFT JOIN {_BY_ID} ON $scope AND event_id = given.id"
+_SEEN: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
+SEEN_AMONG: Final = sql(f"{_SEEN} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
+SEEN_BETWEEN: Final = sql(
+    f"{_SEEN} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first AND $last"
+    " ORDER BY event_id LIMIT $most) AS found"
 )
-COUNT_GIVEN: Final = sql(f"SELECT COUNT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM {_GIVEN}")
-MISSING: Final = sql(f"SELECT given.id FROM {_GIVEN} WHERE event_id IS NULL")
+"""The stored ids, and the time and id of the newest row. One value costs the driver far less than a row for each."""
 
 PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT} LOCK IN SHARE MODE")
 """It waits for rows that are not committed yet, so it misses none that was stored before it began."""

@@ -111,15 +111,14 @@ class LossCheck:
 
     async def _compare(self, checked: _Checked, page: AcknowledgedPage, *, save: bool) -> tuple[list[str], _Checked]:
         async def work(tx: Transaction) -> tuple[list[str], _Checked]:
-            given = self._given(page.event_ids)
-            ((count, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, given)
+            missing, newest = await self._absent(tx, page.event_ids)
             if save and await self._load(tx, lock=True) != checked:
                 raise _Moved
-            if count < len(page.event_ids):
-                return [event_id for (event_id,) in await tx.fetch(event_sql.MISSING, given)], checked
+            if missing:
+                return missing, checked
             if not save:
                 return [], checked
-            moved = _Checked(page.checkpoint, max(checked.newest, newest or ""))
+            moved = _Checked(page.checkpoint, max(checked.newest, newest))
             await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
             self._after = moved.checkpoint.after
             return [], moved
@@ -137,8 +136,18 @@ class LossCheck:
             return _Checked()
         if not checked.newest:
             return checked
-        ((_, newest),) = await tx.fetch(event_sql.COUNT_GIVEN, self._given([checked.newest.rpartition(" ")[2]]))
+        _, newest = await self._absent(tx, [checked.newest.rpartition(" ")[2]])
         return checked if newest == checked.newest else _Checked()
 
-    def _given(self, event_ids: list[str]) -> dict[str, str]:
-        return {**self._scope, "event_ids": msgspec.json.encode(event_ids).decode()}
+    async def _absent(self, tx: Transaction, event_ids: list[str]) -> tuple[list[str], str]:
+        """Return those that are not stored, and the time and id of the newest row that was seen."""
+        if not event_ids:
+            return [], ""
+        # Ids begin with their time, so a range has most of them, and reading it costs a third of looking them up.
+        between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
+        ((found, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
+        if absent := set(event_ids).difference((found or "").split(",")):
+            ((found, later),) = await tx.fetch(event_sql.SEEN_AMONG, {**self._scope, "event_ids": sorted(absent)})
+            absent.difference_update((found or "").split(","))
+            newest = max(newest or "", later or "")
+        return [one for one in event_ids if one in absent] if absent else [], newest or ""

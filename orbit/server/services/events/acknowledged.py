@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
 
-PAGE: Final = 2000
+PAGE: Final = 5000
 SETTLED: Final = timedelta(seconds=25)
 """Several times the budget of a transaction. Nothing is committed before a delivery of this age any more."""
 
