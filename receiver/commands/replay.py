@@ -25,6 +25,7 @@ from orbit.terminal.ids import IdArgument
 from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.inbox import state
+from receiver.observe import restores
 from receiver.repair.loss.gone import Gone
 from receiver.repair.replay import Replayed, Selection, replaying
 from receiver.settings import load_consume, warn_of_exposure
@@ -131,6 +132,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
             await Gone(client, lane, settings.scope, settings.subscription_id).note()
             if await state.usable(lane) is None:
                 await lane.run(partial(declare_over, scope=settings.scope), budget_s=state.CALL_S)
+                await restores.forget(lane, settings.scope)
     source, since, task_id = selections[0]
     if source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")

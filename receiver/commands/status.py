@@ -26,6 +26,7 @@ from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
+from receiver.observe import restores
 from receiver.observe.backlog import discarded_in_orbit, read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
@@ -47,6 +48,7 @@ DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 STORING: Final = "storing"
 MISTAKES: Final = "mistakes"
+RESTORES: Final = "restores"
 
 T = TypeVar("T")
 
@@ -138,6 +140,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         gone=coverage.get("gone_at_least", 0),
         storing=found.pop(STORING, False),
         mistakes=found.pop(MISTAKES, ()),
+        restores=found.pop(RESTORES, ()),
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
@@ -202,6 +205,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
             return f"there is no table {table}; run `receiver init`"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
     found[MISTAKES] = await recorded(lane, settings)
+    found[RESTORES] = (await restores.notes(lane, settings.scope)).values()
     found["quarantined"] = None
     if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()

@@ -23,6 +23,7 @@ from receiver.handler.router import has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
+from receiver.observe import restores
 from receiver.observe.mistakes import record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
@@ -125,7 +126,7 @@ async def consume(
             LossCheck(client, lanes, settings.scope, settings.subscription_id),
             lanes,
             partial(_repair, client, lanes, settings, admission) if settings.repairs else None,
-            partial(_pause_if_refused, admission, lanes, queue.health),
+            partial(_pause_if_refused, admission, lanes, queue.health, restores.Witness(lanes, settings.scope)),
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(
@@ -222,6 +223,7 @@ async def _check_both(
         # A lane connects again without an outage, so each connection is checked.
         lanes.hosts.admit = partial(admit, binding, settings)
     await admission.prepare(probe.lane, subscription)
+    await restores.forget(probe.lane, settings.scope)  # a start says that the restore is over
     if not admission.names.others and (names := await probe.other_names()):
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
@@ -234,19 +236,22 @@ async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSetting
         # Only our two tables matter, and their rows tell when both have gone back completely.
         await lanes.read(admission.tables.look, budget_s=CALL_S)
         if admission.tables.recreated() and not await consistent(settings.dsn, Scope(**settings.scope)):
-            _log.warning("replay waits for a restore")
+            todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
+            _log.warning("replay waits for a restore", todo=todo)
             return
         admission.tables.accept()
     await replay_missing(client, settings, admission)
 
 
-async def _pause_if_refused(admission: Admission, lanes: LanePool, health: Health) -> None:
+async def _pause_if_refused(admission: Admission, lanes: LanePool, health: Health, witness: restores.Witness) -> None:
     """Without events, nothing else would notice it. Raises NotCommitted."""
     try:
         await lanes.read(admission.check, budget_s=CALL_S)
     except Refusal as refusal:
         health.failed(refusal)
+        await witness.note(restores.Seen(admission.recreated, admission.spared))
         raise
+    await witness.note(restores.Seen(admission.recreated, admission.spared))
 
 
 async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:

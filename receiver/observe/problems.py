@@ -12,10 +12,11 @@ from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
+    from receiver.observe.restores import Seen
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
@@ -51,6 +52,7 @@ def problems(
     doubt_s: float = 0.0,
     storing: bool = False,
     mistakes: Iterable[Recorded] = (),
+    restores: Collection[Seen] = (),
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
@@ -58,7 +60,7 @@ def problems(
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
     event was stored a moment ago.
     """
-    found = [*_now(checks, database), *map(_mistake, mistakes)]
+    found = [*_restore(restores), *_now(checks, database), *map(_mistake, mistakes)]
     failing = {} if isinstance(backlog, str) else backlog.failing
     every = checks.get("handler")
     if every and not any(map(_of_handler, failing)):
@@ -85,7 +87,7 @@ def problems(
                 section="ReceiverCommitsUnconfirmed",
             )
         )
-    if missing:
+    if missing and not restores:  # its advice would come too early
         found.append(
             Problem(
                 source="database",
@@ -162,6 +164,29 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             source="receiver: draining",
             title="The receiver is stopping",
             advice="It got a signal and finishes its running transactions. If nobody knows why, find out who sent it.",
+        )
+
+
+def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
+    if spared := sorted({name for one in notes for name in one.spared}):
+        yield Problem(
+            source="database",
+            title=f"Tables were created again under a running receiver, but not these: {', '.join(spared)}",
+            advice="If a restore is running, wait for its end. If it is over, results were stored in the middle of it,"
+            " and your rows can be doubled or missing: stop all receivers, and load the dump again. If there was no"
+            " restore, restart the receiver and run:",
+            command="receiver dismiss",
+            section="ReceiverEventsMissing",
+            urgent=True,
+        )
+    elif notes:
+        yield Problem(
+            source="database",
+            title="A receiver has paused, because its tables were created again",
+            advice="When the restore is over, and not before, run:",
+            command="receiver replay --missing",
+            section="ReceiverEventsMissing",
+            urgent=True,
         )
 
 

@@ -52,12 +52,19 @@ class Admission:
         self._has_state = False
         self.names = names.Names(settings.consumer_name)
         self.tables = Tables()
+        self.recreated: list[str] = []
+        """The tables because of which it refuses now."""
 
     async def prepare(self, lane: Lane | LanePool, subscription: Subscription) -> None:
         """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
         self._has_state = await state.usable(lane) is None
         self.names = await names.names_of(lane, self._settings.scope, subscription)
         await lane.read(self.tables.look, budget_s=state.CALL_S)
+
+    @property
+    def spared(self) -> list[str]:
+        """See `Tables.spared`. Without a handler, no rows of the user depend on it."""
+        return [] if self._settings.handler is None else self.tables.spared
 
     def govern(self, store: Store) -> None:
         """Let a store make these checks."""
@@ -87,10 +94,11 @@ class Admission:
         }
         rows = await transaction.fetch(_NOTES, asked) if self._has_state else []
         notes = {(owner, note): value for owner, note, value in rows}
-        if settings.handler is not None and (tables := self.tables.recreated(notes.get((name, OVER)))):
+        self.recreated = [] if settings.handler is None else self.tables.recreated(notes.get((name, OVER)))
+        if self.recreated:
             raise _refusal(
-                f"these tables were created again, as by a restore: {', '.join(tables)}. When it is over, run"
-                " `receiver replay --missing`, or restart the receiver"
+                f"these tables were created again, as by a restore: {', '.join(self.recreated)}. When it is over, run"
+                " `receiver status` to learn how to go on"
             )
         if settings.handler is None and notes.get((name, HANDLER)) == "true":
             raise _refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")

@@ -60,10 +60,10 @@ async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
 async def names_of(lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None) -> Names:
     """Return what both sides know. Without `subscription`, only the database is asked. Raises NotCommitted."""
     name, known = scope["consumer_name"], await recorded(lane, scope["queue_id"])
-    if subscription is None:
-        return merged(name, *(one.earlier for one in known.values() if one.current == name))
-    local = known.get(subscription.subscription_id, Names(name))
-    return merged(name, local.earlier, subscription.earlier_names or ())
+    # Subscriptions with the same name share an inbox, and so its earlier names.
+    own = None if subscription is None else subscription.subscription_id
+    local = (one.earlier for subscription_id, one in known.items() if one.current == name or subscription_id == own)
+    return merged(name, *local, () if subscription is None else subscription.earlier_names or ())
 
 
 async def record(transaction: Transaction, queue_id: str, subscription_id: str, names: Names) -> None:

@@ -56,8 +56,7 @@ _DEFINITIONS: Final = [
 @dataclass(slots=True)
 class _Table:
     created: str
-    definitions: set[int]
-    """Hashes of all that it has had, because a restore can also undo a migration."""
+    definition: int
     recreated: bool = False
 
 
@@ -68,6 +67,8 @@ class Tables:
         self._server = ""
         self._known: dict[str, _Table] = {}
         self._used: set[str] = {name.upper() for name in SHAPES}
+        self.spared: list[str] = []
+        """Those that were not created again when the others last were. A whole restore leaves none."""
 
     def recreated(self, over: str | None = None) -> list[str]:
         """Return those of ours, and of those that the handler has written to, that were created again. No I/O.
@@ -75,6 +76,8 @@ class Tables:
         `over` is the value of OVER, with which a person has accepted the tables as they were then.
         """
         found = {name: one for name, one in self._known.items() if one.recreated}
+        if any(name.upper() in self._used for name in found):
+            self.spared = sorted(name for name in self._known.keys() - found.keys() if name.upper() in self._used)
         accepted = msgspec.json.decode(over, type=dict[str, str]) if found and over else {}
         for name, one in found.items():
             one.recreated = accepted.get(name) != one.created
@@ -86,22 +89,21 @@ class Tables:
             one.recreated = False
 
     async def look(self, transaction: Transaction, written: Collection[str] | None = None) -> None:
-        """Look at all tables, or only at ours and those that a transaction has `written`."""
+        """Look at all tables, or only at ours and those that the handler has `written` to, now or earlier."""
         self._used.update(written or ())
         if written is None or not self._known:
             rows = await transaction.fetch(_ALL)
         else:
-            names = {*SHAPES, *(name for name in self._known if name.upper() in written)}
+            names = {*SHAPES, *(name for name in self._known if name.upper() in self._used)}
             rows = await transaction.fetch(_NAMED, {"names": sorted(names)})
         if rows and rows[0][0] != self._server:  # after a failover, the same tables have other times
             self._server, self._known = rows[0][0], {name: one for name, one in self._known.items() if one.recreated}
         times = {name: at for _, name, at in rows if name not in self._known or self._known[name].created != at}
         for name, definition in (await _definitions(transaction, list(times)) if times else {}).items():
-            known = self._known.setdefault(name, _Table(times[name], {definition}))
+            known = self._known.setdefault(name, _Table(times[name], definition))
             if known.created != times[name]:  # unless it is new, or another transaction has just seen it
-                known.recreated |= definition in known.definitions
-                known.created = times[name]
-                known.definitions.add(definition)
+                known.recreated |= definition == known.definition
+                known.created, known.definition = times[name], definition
 
 
 async def declare_over(transaction: Transaction, scope: Mapping[str, str]) -> None:

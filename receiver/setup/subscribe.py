@@ -28,6 +28,8 @@ async def subscribe(settings: Settings) -> Subscription:
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
     async with OrbitClient(settings.url, settings.credentials) as client:
+        if renamed := await _renamed(client, settings.consumer_name):
+            return renamed
         try:
             return await client.create_subscription(key, wanted)
         except HTTPError as error:
@@ -35,6 +37,17 @@ async def subscribe(settings: Settings) -> Subscription:
                 raise
         # An older node does not know that both windows have been defaults.
         return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
+
+
+async def _renamed(client: OrbitClient, name: str) -> Subscription | None:
+    """Return the subscription that `receiver bind` has given this name. A new one would lack its waiting results."""
+    try:
+        found = (await client.list_subscriptions()).subscriptions
+    except HTTPError as error:
+        if error.code != "PERMISSION_DENIED":
+            raise
+        return None
+    return next((one for one in found if one.earlier_names and one.binding and one.binding.name == name), None)
 
 
 def window_advice(subscription: Subscription) -> str | None:

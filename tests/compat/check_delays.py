@@ -47,4 +47,5 @@ def test_a_released_node_gets_the_release_without_its_delay(release, platform, t
     assert (done["lost"], done["failures"] in {404, 405}) == (0, True)
     started, unstarted = query(platform, "SELECT state, attempts FROM deliveries ORDER BY delivery_no")
     assert started[1] == 1
-    assert unstarted in {("PENDING", 0), ("ACKED", 1)}
+    # It has got its attempt back. It may have been sent again, even as the consumer stopped.
+    assert unstarted in {("PENDING", 0), ("LEASED", 1), ("ACKED", 1)}

@@ -99,25 +99,31 @@ class Run:
         self._name = f"reprocess:{name}"
         self._handler = handler
         self._subjects = 16
+        self._home = scope
+        """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
         self._begun = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
 
     async def begin(self) -> Position:
         """Create the run unless it exists."""
+        earlier = (await self._again(partial(names_of, self._lane, self._scope, None))).others
+        self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
 
         async def work(tx: Transaction) -> Position:
+            homes = [scope for scope in self._scopes if await state.read(tx, scope, self._name) is not None]
+            self._home = homes[-1] if homes else self._scope
             ((now,),) = await tx.fetch(event_sql.NOW)
             self._begun, self._since = now, now - _INSERT_TAKES
             value = msgspec.json.encode(Position(now, by_time=True)).decode()
-            await state.setdefault(tx, self._scope, self._name, value)
+            await state.setdefault(tx, self._home, self._name, value)
             return await self._lock(tx)
 
         return await self._again(partial(self._lane.run, work, budget_s=BUDGET_S))
 
     async def read_inbox(self, position: Position, progress: Callable[[int], object]) -> None:
         """Fill the index, with the events of the receiver's earlier names first."""
-        earlier = (await names_of(self._lane, self._scope, None)).others if position.by_time else ()
-        self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
+        if not position.by_time:
+            self._scopes = [self._home]
         for scope in self._scopes:
             async for rows in Rows(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE):
                 for one in (_stored(*row) for row in rows):
@@ -166,7 +172,7 @@ class Run:
         if called and overtakes(await self._new_events(tx, event_sql.SINCE), called):
             raise _Overtaken
         position.finished = not batch
-        await state.write(tx, self._scope, self._name, msgspec.json.encode(position).decode())
+        await state.write(tx, self._home, self._name, msgspec.json.encode(position).decode())
         self._subjects = min(2 * taken + 1, _SUBJECTS)
         return position
 
@@ -189,7 +195,7 @@ class Run:
         return found
 
     async def _lock(self, tx: Transaction) -> Position:
-        text = await state.read(tx, self._scope, self._name, lock=True)
+        text = await state.read(tx, self._home, self._name, lock=True)
         try:
             return msgspec.json.decode(text or "", type=Position)
         except msgspec.MsgspecError:

@@ -12,14 +12,16 @@ from orbit.mysql.lane import Lane
 from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
+from receiver.commands.status import collect
 from receiver.inbox.state import note_pruned
 from receiver.repair.loss.check import LossCheck
+from receiver.settings import load_consume
 from receiver.setup.install import init
 from tests.support.database.admin import named_rows as sql
 from tests.support.database.dump import dump, events_in, load_table, restore
 from tests.support.database.lanes import PATIENT
 from tests.support.database.servers import new_receiver
-from tests.support.processes.waiting import wait_until
+from tests.support.processes.waiting import eventually, wait_until
 from tests.support.receiver import business
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import (
@@ -33,6 +35,10 @@ from tests.support.receiver.process import (
 )
 
 HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+NEXT_SECOND = (
+    "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'orders'"
+    " AND CREATE_TIME < NOW()"
+)
 BACK = message("missing events are back")
 
 
@@ -121,14 +127,23 @@ def stopped(line):
     return "created again" in str(line.get("reason"))
 
 
-@pytest.mark.parametrize("first", ["orders", "receiver_inbox"])
+async def problems(variables):
+    return " ".join((await collect(load_consume(variables), None))["problems"])
+
+
+async def advice(variables, condition):
+    """Wait until `status` has such problems, and return its last command."""
+    return (await eventually(lambda: problems(variables), condition)).rpartition(": ")[2]
+
+
+@pytest.mark.parametrize("first", ["orders", pytest.param("receiver_inbox", marks=pytest.mark.long)])
 async def test_with_a_handler_nothing_is_stored_while_a_dump_is_loaded_until_a_person_says_so(
     receiver, variables, results, api, first
 ):
     """The user's table comes before ours or after them, and results arrive between any two tables."""
     dsn, variables = receiver.dsns.admin, variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
     await receiver.sql(business.TABLE)
-    async with hasty(variables, "--http", "127.0.0.1:0") as process:
+    async with hasty(variables) as process:
         tasks = await results(1)
         earlier = await asyncio.to_thread(dump, dsn)
         tasks += await results(2)
@@ -136,15 +151,32 @@ async def test_with_a_handler_nothing_is_stored_while_a_dump_is_loaded_until_a_p
             await asyncio.to_thread(load_table, dsn, table, earlier[table])
             tasks.append(await cancelled_task(api))
             await process.logged(stopped)
-        (monitoring,) = await process.logged(message("monitoring"))
-        (status,) = await ran(f"status --http {monitoring['address']}", variables=variables)
-        assert "created again" in str(status.said)
+        assert await advice(variables, lambda said: "has paused" in said) == "receiver replay --missing"
         assert (len(await orders(dsn)), len(await receiver.inbox())) == (1, 1)
         await ran("replay --missing", variables=variables)
         await results(0)
+        await eventually(lambda: problems(variables), lambda said: not said)
     assert await orders(dsn) == dict.fromkeys(tasks, 1)
 
 
+async def test_a_restore_that_was_noticed_too_late_is_reported_beyond_a_restart(receiver, variables, results):
+    """The user's table went back before the receiver's start."""
+    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    await receiver.sql(business.TABLE)
+    earlier = await asyncio.to_thread(dump, dsn)
+    async with hasty(variables):
+        await results(1)
+        for table in sorted(earlier.keys() - {"orders"}):
+            await asyncio.to_thread(load_table, dsn, table, earlier[table])
+        assert await advice(variables, lambda said: "not these: orders." in said) == "receiver dismiss"
+    async with hasty(variables) as process:
+        await process.logged(message("consuming"))
+    assert "load the dump again" in await problems(variables)
+    await ran("dismiss", variables=variables)
+    assert "load the dump again" not in await problems(variables)
+
+
+@pytest.mark.long
 async def test_a_transaction_notices_it_by_itself_and_a_migration_is_no_restore(receiver, variables, results, api):
     """This receiver looks at all tables only every 10 s."""
     dsn, variables = receiver.dsns.admin, variables | HANDLER
@@ -154,13 +186,16 @@ async def test_a_transaction_notices_it_by_itself_and_a_migration_is_no_restore(
         tasks = await results(1)
         await asyncio.to_thread(load_table, dsn, "scratch", ())
         await receiver.sql("ALTER TABLE orders ADD COLUMN note TEXT")
+        tasks += await results(1)
+        await eventually(lambda: receiver.sql(NEXT_SECOND), bool)
+        await receiver.sql("ALTER TABLE orders DROP COLUMN note")
         await receiver.sql("CREATE INDEX newest ON receiver_inbox (accepted_at)")
         tasks += await results(1)
         now = await asyncio.to_thread(dump, dsn)
         await asyncio.to_thread(load_table, dsn, "orders", now["orders"])
         tasks.append(await cancelled_task(api))
         await process.logged(stopped)
-        assert len(await orders(dsn)) == 2
+        assert len(await orders(dsn)) == 3
     async with hasty(variables):
         await results(0)
     assert await orders(dsn) == dict.fromkeys(tasks, 1)

@@ -72,6 +72,7 @@ async def test_the_sites_own_tests_pass(site):
     assert "consume" in await manage("help", "receiver", variables=site)
 
 
+@pytest.mark.long
 async def test_each_result_has_one_row_although_the_receiver_is_killed(dsn, variables, api, platform_dsn):
     assert await migrate(dsn, check=True) == []
     subscription_id, count = variables["ORBIT_SUBSCRIPTION_ID"], 60
@@ -94,6 +95,7 @@ async def test_each_result_has_one_row_although_the_receiver_is_killed(dsn, vari
     assert "problems=0" in await manage("receiver", "status", f"--settings={SITE}.settings", variables=variables)
 
 
+@pytest.mark.long
 async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, variables, api, other_dsns):
     variables["DJANGO_SETTINGS_MODULE"] = f"{SITE}.settings"
     another = variables | {"ORBIT_RECEIVER_DSN": other_dsns.admin.render()}

@@ -70,7 +70,7 @@ class Repairs(RuleBasedStateMachine):
 
     @rule(which=st.integers(0, 3))
     def restore(self, which):
-        self.scene.ours.restore(self.backups[which % len(self.backups)])
+        self.scene.ours.restore(self.backups[~which % len(self.backups)])
         self.went_back = True
 
     @rule()
@@ -83,9 +83,12 @@ class Repairs(RuleBasedStateMachine):
         self.scene.orbit.restore(dump)
         self.expected, self.orbit_went_back = set(expected), True
 
-    @rule(name=st.sampled_from("abc"))
-    def rename(self, name):
+    @rule(name=st.sampled_from("abc"), waiting=st.integers(0, 1), backup=st.booleans())
+    def rename(self, name, waiting, backup):
+        self.results(waiting, consume=False)
         self.scene.rename(name)
+        if backup:
+            self.backup()
 
     @rule(options=st.sampled_from([(), ("--tasks",)]))
     def prune(self, options):

@@ -64,9 +64,12 @@ def test_a_result_that_was_not_acknowledged_at_a_new_name_is_not_handled_again(s
     shop.lose_acknowledgements(2)
     shop.rename("b")
     assert_repaired(shop, *keys)
+    assert shop.variables["ORBIT_SUBSCRIPTION_ID"] in shop.run("init --subscribe").stdout
     shop.ours.sql("DELETE FROM results")
-    assert shop.run(f"reprocess --run all --handler {shop.variables['RECEIVER_HANDLER']}").exit_code == 0
-    assert shop.rows() == dict.fromkeys(keys, 1)
+    for name in "bc":  # a run covers the earlier names, and stays finished under a later one
+        shop.rename(name)
+        assert shop.run(f"reprocess --run all --handler {shop.variables['RECEIVER_HANDLER']}").exit_code == 0
+        assert shop.rows() == dict.fromkeys(keys, 1)
 
 
 def test_a_refused_result_follows_the_name(shop):

@@ -1,0 +1,63 @@
+"""What running receivers have seen of a restore, in `receiver_state`, so that `receiver status` can tell.
+
+If a restore has replaced a table before a receiver noticed it, results were stored in between, and no replay repairs
+that. It shows in that the receiver has seen only some of its tables created again. Such a note stays until the dump is
+loaded once more, or a person dismisses it.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.json.values import new_id
+from receiver.inbox import state
+from receiver.inbox.access import Rows, if_migrated
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+
+_PREFIX: Final = "restore:"
+_MOST: Final = 100
+
+
+class Seen(NamedTuple):
+    """A receiver is `paused` because of these tables, and has not seen those that were `spared` created again."""
+
+    paused: list[str]
+    spared: list[str]
+
+
+class Witness:
+    """Keeps the note of one process."""
+
+    def __init__(self, lanes: LanePool, scope: Mapping[str, str]) -> None:
+        self._write = partial(state.write, scope=scope, name=_PREFIX + new_id())
+        self._lanes = lanes
+        self._last = Seen([], [])
+
+    async def note(self, seen: Seen) -> None:
+        """Raises NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat."""
+        if seen.paused or seen != self._last:  # while it is paused, the restore can remove the note
+            value = msgspec.json.encode(seen).decode() if any(seen) else ""
+            await if_migrated(self._lanes.run(partial(self._write, value=value), budget_s=state.CALL_S))
+            self._last = seen
+
+
+async def notes(lane: Lane | LanePool, scope: Mapping[str, str]) -> dict[str, Seen]:
+    """Return the notes by their names. Raises NotCommitted. Safe to cancel."""
+    reading = Rows(lane, scope, state.CALL_S).fetch(state.NAMED_LIKE, pattern=f"{_PREFIX}%", most=_MOST)
+    return {name: msgspec.json.decode(value, type=Seen) for name, value, _ in await if_migrated(reading) or ()}
+
+
+async def forget(lane: Lane, scope: Mapping[str, str], *, also_partial: bool = False) -> int:
+    """Remove the notes of whole restores. Return how many. Raises DatabaseError. Safe to cancel and to repeat."""
+    names = [name for name, seen in (await notes(lane, scope)).items() if also_partial or not seen.spared]
+    for name in names:
+        await lane.run(partial(state.write, scope=scope, name=name, value=""), budget_s=state.CALL_S)
+    return len(names)
