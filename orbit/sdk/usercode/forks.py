@@ -80,13 +80,16 @@ def _in_child() -> None:
         signal.set_wakeup_fd(-1)
     for number in handled:
         signal.signal(number, signal.SIG_DFL)
-    _unblock()  # a signal that has already come ends the child here
-    if signal.SIGINT in handled:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
     for loop in loops:
         if _loops[loop] == threading.get_ident():  # an async handler has forked, and may return to the event loop
             loop.call_soon(_come_back)
     _loops.clear()
+    _unblock()  # a signal that has already come ends the child here
+    if signal.SIGINT in handled:
+        try:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        except KeyboardInterrupt:  # Python would ignore it, as it does all that a fork's hook raises
+            _exit(1)
 
 
 def _open_loops() -> list[asyncio.AbstractEventLoop]:

@@ -52,8 +52,22 @@ def forked(inside: Callable[[], object], number: int = 0) -> Any:
     if number:
         os.kill(child, number)
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    # Python turns SIGINT into an exception, except in the first moment.
-    return status in (-number, 1) if number else status
+    return status == -number if number else status
+
+
+def interrupted() -> Any:
+    """Send SIGINT to a child that runs. Python loses a KeyboardInterrupt that comes during the hooks of a fork."""
+    running, report = os.pipe()
+    child = os.fork()
+    if not child:
+        os.write(report, b".")
+        while True:  # not `signal.pause`, which would miss a signal that came just before it
+            time.sleep(0.01)
+    os.read(running, 1)
+    os.kill(child, signal.SIGINT)
+    for end in (running, report):
+        os.close(end)
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1  # it has raised KeyboardInterrupt
 
 
 KINDS: Final[dict[str, Callable[[], object]]] = {
@@ -61,7 +75,7 @@ KINDS: Final[dict[str, Callable[[], object]]] = {
     "executor": executor,
     "terminate": terminate,
     "SIGTERM": lambda: forked(signal.pause, signal.SIGTERM),
-    "SIGINT": lambda: forked(signal.pause, signal.SIGINT),
+    "SIGINT": interrupted,
     "returns": lambda: forked(lambda: "only the parent reports"),
     "exits": lambda: forked(lambda: sys.exit(3)),
     "raises": lambda: forked(lambda: 1 / 0),
