@@ -76,6 +76,7 @@ def test_the_receivers_account_may_run_an_application_in_its_own_database_and_no
     assert grants == [
         f"GRANT USAGE ON *.* TO `{dsn.user}`@`%`",
         f"GRANT {privileges} ON `{dsn.database}`.* TO `{dsn.user}`@`%`",
+        f"GRANT {privileges} ON `test_{dsn.database}`.* TO `{dsn.user}`@`%`",  # the one that `manage.py test` makes
     ]
 
 
