@@ -6,6 +6,7 @@ only uses `type()` and the attributes of the built-in classes.
 
 from __future__ import annotations
 
+import sys
 import sysconfig
 import traceback
 from pathlib import Path
@@ -20,7 +21,11 @@ _EXCEPTIONS: Final[Any] = vars(BaseExceptionGroup)["exceptions"]
 
 _PROJECT: Final = tuple(f"{Path(__file__).parents[2] / name}/" for name in ("orbit", "receiver"))
 """How the names of this project's files begin. The receiver calls functions of users too."""
-_INSTALLED: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("purelib", "platlib")})
+_INSTALLED: Final = tuple(
+    {f"{sysconfig.get_path(name)}/" for name in ("purelib", "platlib")}
+    # An environment can also use the packages of another one, or of the system.
+    | {f"{folder}/" for folder in sys.path if Path(folder).name in ("site-packages", "dist-packages")}
+)
 _STANDARD: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("stdlib", "platstdlib")})
 _LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTALLED, *_STANDARD)
 """How the names of files begin that users do not write themselves, if their program is not installed as a package."""

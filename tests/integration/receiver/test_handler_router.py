@@ -10,6 +10,7 @@ from receiver import Router
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
+from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.notes import add, apply, apply_together, event_of, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
@@ -106,7 +107,7 @@ async def test_a_failing_batch_is_halved_and_only_the_failing_events_use_an_atte
     assert sum(bool(bad & set(one)) for one in lists) <= 2 * 9
 
 
-async def test_a_locked_row_only_postpones_its_own_event_of_a_batch(receiver, lane):
+async def test_a_locked_row_does_not_keep_the_rest_of_a_batch_from_being_stored(receiver, lane):
     locked, release = asyncio.Event(), asyncio.Event()
 
     async def hold(transaction):
@@ -116,8 +117,14 @@ async def test_a_locked_row_only_postpones_its_own_event_of_a_batch(receiver, la
 
     holding = asyncio.create_task(lane.read(hold, budget_s=100))
     await locked.wait()
-    decided = await decisions(receiver.queue(batches([]), dsn=receiver.dsns.admin), counts(4))
+    queue, waiting = receiver.queue(batches([]), dsn=receiver.dsns.admin), counts(4)
+    # An event that shared a call with the locked one may be released too. Orbit then delivers it again.
+    async with asyncio.timeout(DEADLINE_S):
+        while len(waiting) > 1:
+            decided = await decisions(queue, waiting)
+            waiting = [one for one in waiting if not isinstance(decided[one.key], Acknowledge)]
+            assert not any(decided[one.key].uses_attempt for one in waiting)
     release.set()
     await holding
-    assert not decided["1"].uses_attempt
+    assert [one.key for one in waiting] == ["1"]
     assert await notes(receiver) == {"0", "2", "3"}
