@@ -16,7 +16,7 @@ from tests.support.checkout import ROOT
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from playwright.async_api import Browser, Page
+    from playwright.async_api import Browser, Locator, Page
 
 OPTIONS: Final = (
     "--no-sandbox",
@@ -58,6 +58,11 @@ class Watched:
     async def open(self, url: str) -> None:
         """Open a page, and wait until it and its files are there."""
         await self.page.goto(url, wait_until="load")
+
+    async def follow(self, link: Locator) -> None:
+        """Click, and wait for the whole of the next page. `click` alone returns when its first bytes have arrived."""
+        async with self.page.expect_navigation(wait_until="load"):
+            await link.click()
 
     async def text(self) -> str:
         """What a person reads."""

@@ -183,12 +183,12 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
         assert "Its text is the one that arrived" in seen[1]
         for secret in ("Personal Data", credentials_of(scene), scene.settings.dsn.password or "?"):
             assert not any(secret in page for page in seen)
-        await browser.page.get_by_role("link", name="Show the stored text").click()
+        await browser.follow(browser.page.get_by_role("link", name="Show the stored text"))
         assert '{"text":"Personal Data"}' in await browser.text()
 
         await browser.open(url)
         first = await browser.page.get_by_role("row").all_inner_texts()
-        await browser.page.get_by_role("link", name="Older events").click()
+        await browser.follow(browser.page.get_by_role("link", name="Older events"))
         older = await browser.page.get_by_role("row").all_inner_texts()
         assert await browser.page.get_by_role("link", name="Older events").count() == 0
         assert len(older) == 1 + 60 - EVENTS

@@ -133,7 +133,7 @@ async def test_a_queue_leads_to_all_its_schedules(
         await browser.open(url)
         assert "A schedule fails" in await browser.text()
         await browser.open(f"{url}/find?id={own.queue_id}")
-        await browser.page.get_by_role("link", name="Schedules").click()
+        await browser.follow(browser.page.get_by_role("link", name="Schedules"))
         await browser.page.wait_for_url("**view=schedules")
         text = await browser.text()
         for shown in (BAD, "30 2 * * * Europe/Berlin", nightly.next_times[0][:10], "paused", "1 h 30 min"):
@@ -142,7 +142,7 @@ async def test_a_queue_leads_to_all_its_schedules(
         assert "yearly" not in text
         await browser.page.set_viewport_size({"width": 360, "height": 700})
         assert await browser.overflow() == 0
-        await browser.page.get_by_role("link", name="More schedules").click()
+        await browser.follow(browser.page.get_by_role("link", name="More schedules"))
         await browser.page.get_by_text("yearly").wait_for()
         await client.delete_schedule("nightly")
 
@@ -161,22 +161,22 @@ async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
         await browser.open(url)
         assert await page.title() != "broken"
         row = page.get_by_role("row").filter(has=page.locator(f"a[href*='{api.queue_id}']"))
-        await row.get_by_role("link", name="1", exact=True).click()
+        await browser.follow(row.get_by_role("link", name="1", exact=True))
         assert await page.get_by_role("link", name="needs review").get_attribute("aria-current") == "page"
         assert BAD in await browser.text()
-        await page.get_by_role("link", name=task_id[-8:]).click()
+        await browser.follow(page.get_by_role("link", name=task_id[-8:]))
         text = await browser.text()
         assert "This task has not succeeded." in text
         assert "It is not tried again, because nobody knows what it has already done." in text
         assert "succeeded" not in await page.locator(".state").all_inner_texts()
         assert "Personal Data" not in await page.content()
-        await page.get_by_role("link", name="Show them").click()
+        await browser.follow(page.get_by_role("link", name="Show them"))
         assert "Personal Data" in await browser.text()
         assert "5ec2e7" not in await page.content()
 
         await browser.open(f"{url}/find?id={subscription_id}")
         assert f"orbit sub grant-expired {subscription_id} --attempts 5" in await browser.text()
-        await page.get_by_role("link", name=cancelled[-8:]).click()
+        await browser.follow(page.get_by_role("link", name=cancelled[-8:]))
         assert "expired" in await browser.text()
 
 
