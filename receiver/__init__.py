@@ -7,6 +7,7 @@ consume/            takes deliveries from Orbit, and acknowledges or releases th
 observe/            metrics, problems and the page
 repair/             replay, reprocess, verify and prune
 quarantine/         the events that were refused, for a person to look at
+outbox/             the tasks that an application commits, and the relay that submits them
 setup/              the tables, the subscription, and the checks before the first event
 settings            the environment variables
 handler/            the user's function, and the SQLAlchemy objects that it gets

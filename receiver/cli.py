@@ -30,6 +30,7 @@ from receiver.commands.dismiss import dismiss
 from receiver.commands.doctor import doctor
 from receiver.commands.errors import log_end
 from receiver.commands.migrate import migrate
+from receiver.commands.outbox import outbox
 from receiver.commands.prune import prune
 from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
@@ -51,8 +52,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
-    from receiver.django.config import from_django
-from receiver.settings import ConsumeSettings, Settings
+    from receiver.settings import ConsumeSettings, Settings
 
 STOP_S: Final = 5.0
 """How long the demo may take to stop after a signal."""
@@ -81,6 +81,7 @@ main.add_command(completion)
 main.add_command(dismiss)
 main.add_command(doctor)
 main.add_command(migrate)
+main.add_command(outbox)
 main.add_command(prune)
 main.add_command(quarantine)
 main.add_command(replay)

@@ -7,7 +7,7 @@ import os
 import warnings
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -16,21 +16,37 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.usercode.results import Unfit, payload_of
-from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.django.config import dsn_of_async_tests, dsn_of_tests, rows_of_tests
 from receiver.handler.call import Handler
+from receiver.inbox.access import Rows, sql
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import CALL_S, Store
+from receiver.outbox.request import task_in
 from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
 
 if TYPE_CHECKING:
+    from orbit.sdk import SubmitTask
     from receiver.handler.call import OnResult
 
-__all__ = ["HandlerWarning", "Outcome", "apply", "apply_sync", "make_event"]
+__all__ = ["HandlerWarning", "Outcome", "Submitted", "apply", "apply_sync", "make_event", "submitted", "submitted_sync"]
 
 QUEUE_ID: Final = "1" * 32
 
 _TYPES: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
+_SUBMITTED: Final = sql(
+    "SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> 'discarded'"
+    " ORDER BY created_at, operation_key LIMIT 100000"
+)
+
+
+class Submitted(NamedTuple):
+    """A task in the outbox. `task` is the whole request, with its options."""
+
+    key: str
+    handler: str
+    payload: Any
+    task: SubmitTask
 
 
 class HandlerWarning(UserWarning):
@@ -108,3 +124,24 @@ def apply_sync(
     """`apply` for a test that is not async."""
     dsn = dsn_of_tests() if dsn is None else dsn
     return asyncio.run(apply(handler, event, dsn=dsn, name=name, timeout_s=timeout_s))
+
+
+async def submitted(*, dsn: str | None = None) -> list[Submitted]:
+    """Return the tasks that handlers and your application have committed into the outbox, oldest first.
+
+    The only default of `dsn` is Django's test database. Safe to cancel.
+    """
+    async with Lane(DSN.parse(dsn or await dsn_of_async_tests(), source="dsn"), name="receiver-testing") as lane:
+        return [_submitted(*row) for row in await Rows(lane, {}, CALL_S).fetch(_SUBMITTED)]
+
+
+def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
+    """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
+    if dsn is None:
+        return [_submitted(*row) for row in rows_of_tests(_SUBMITTED.text)]
+    return asyncio.run(submitted(dsn=dsn))
+
+
+def _submitted(key: str, request: str, queue_id: str) -> Submitted:
+    task = task_in(request, queue_id)
+    return Submitted(key, task.handler, msgspec.json.decode(task.payload), task)

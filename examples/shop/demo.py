@@ -43,23 +43,26 @@ async def serve(application: FastAPI) -> AsyncIterator[str]:
             await serving
 
 
+async def order_and_wait() -> None:
+    async with serve(app) as url, httpx.AsyncClient(base_url=url, timeout=30) as shop:
+        for number in ORDERS * 2:  # every customer clicks twice
+            (await shop.put(f"/orders/{number}", json={"cents": 500 * number})).raise_for_status()
+        await all_accepted.wait()
+        for number in ORDERS:
+            order = (await shop.get(f"/orders/{number}")).json()
+            print(f"key={order['key']} state={order['state']}")
+    print(f"webhooks={webhooks.total()} idempotency_keys={len(webhooks)}")
+
+
 async def main() -> None:
-    worker = await asyncio.create_subprocess_exec(sys.executable, "-m", "examples.shop.worker")
-    try:
-        async with asyncio.timeout(60), serve(warehouse) as webhook_url:
-            os.environ["SHOP_WEBHOOK_URL"] = webhook_url
-            async with serve(app) as url, httpx.AsyncClient(base_url=url, timeout=30) as shop:
-                for number in ORDERS * 2:  # every customer clicks twice
-                    (await shop.put(f"/orders/{number}", json={"cents": 500 * number})).raise_for_status()
-                await all_accepted.wait()
-                for number in ORDERS:
-                    order = (await shop.get(f"/orders/{number}")).json()
-                    print(f"key={order['key']} state={order['state']}")
-        print(f"webhooks={webhooks.total()} idempotency_keys={len(webhooks)}")
-    finally:
-        if worker.returncode is None:
-            worker.terminate()
-        await worker.wait()
+    async with asyncio.timeout(60), serve(warehouse) as os.environ["SHOP_WEBHOOK_URL"]:
+        worker = await asyncio.create_subprocess_exec(sys.executable, "-m", "examples.shop.worker")
+        try:
+            await order_and_wait()
+        finally:
+            if worker.returncode is None:
+                worker.terminate()
+            await worker.wait()
 
 
 if __name__ == "__main__":

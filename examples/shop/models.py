@@ -1,10 +1,8 @@
 """The shop's tables. They are in the receiver's database, so that one transaction can change both."""
 
 import os
-from datetime import datetime
-from typing import Any
 
-from sqlalchemy import JSON, URL, String, func, make_url
+from sqlalchemy import URL, String, make_url
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 
@@ -23,15 +21,3 @@ class Order(Base):
     order_key: Mapped[str] = mapped_column(String(128, collation="utf8mb4_bin"), primary_key=True)
     cents: Mapped[int]
     state: Mapped[str] = mapped_column(String(32), default="NEW")
-
-
-class Message(Base):
-    """A task or a webhook that is still to be sent. Its recipient recognises a repetition by `key`."""
-
-    __tablename__ = "outbox"
-
-    kind: Mapped[str] = mapped_column(String(16), primary_key=True)
-    key: Mapped[str] = mapped_column(String(128, collation="utf8mb4_bin"), primary_key=True)
-    body: Mapped[dict[str, Any]] = mapped_column(JSON)
-    failures: Mapped[int] = mapped_column(default=0)
-    due_at: Mapped[datetime] = mapped_column(default=func.utc_timestamp(), index=True)

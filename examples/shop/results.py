@@ -1,7 +1,7 @@
 """What a result does to the shop. Both functions run in the transaction that stores the event."""
 
-from examples.shop.models import Message, Order
-from receiver import Event, Transaction
+from examples.shop.models import Order
+from receiver import Event, Transaction, outbox
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
@@ -18,5 +18,8 @@ async def on_result_with_webhook(transaction: Transaction, event: Event) -> None
         return
     await on_result(transaction, event)
     if event.state == "SUCCEEDED":
-        # The same idempotency key, also if a restore makes the shop send it again.
-        transaction.session.add(Message(kind="webhook", key=f"paid-{event.key}", body={"paid": event.key}))
+        # Orbit repeats this task until the warehouse has accepted it.
+        task = outbox.task(
+            "shop.webhook", {"paid": event.key}, key=f"paid-{event.key}", idempotent=True, max_attempts=50
+        )
+        await transaction.execute(task)

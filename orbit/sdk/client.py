@@ -44,7 +44,7 @@ from orbit.sdk.http.access import Access
 from orbit.sdk.http.credentials import Credentials
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.http.paths import checked_id, path_of, query_of
-from orbit.sdk.http.tasks import SubmitResult, TaskCalls
+from orbit.sdk.http.tasks import Keyed, SubmitResult, TaskCalls
 from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
 from orbit.sdk.schedules import ScheduleMethods
@@ -208,7 +208,7 @@ class OrbitClient(ScheduleMethods):
         with tracing.submission(task.queue_id, task.handler):
             return await self._tasks.submit(operation_key, task)
 
-    async def submit_many(self, tasks: Iterable[tuple[str, SubmitTask]], /) -> list[SubmitResult]:
+    async def submit_many(self, tasks: Iterable[Keyed], /) -> list[SubmitResult]:
         """Submit any number of tasks, each with its operation key. Return one result for each, in the same order.
 
         A result is a TaskSubmitted, or the exception that `submit_task` would have raised. A refused task does not

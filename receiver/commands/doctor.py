@@ -138,7 +138,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
             detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
             yield Check(state=State.WARNING if "gone_at_least" in facts else State.OK, check="events", detail=detail)
         for one in found:
-            name = "subscription" if one.source == "Orbit" else "events"
+            name = {"Orbit": "subscription", "outbox": "outbox"}.get(one.source, "events")
             yield Check(state=State.WARNING, check=name, detail=one.title, advice=one.todo)
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 from msgspec import UNSET
 
+from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
@@ -15,6 +16,8 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
+from receiver.outbox.outcome import State
+from receiver.outbox.rows import Outbox
 from receiver.repair.loss.gone import Gone
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.prune import Pruned, Pruner
@@ -54,6 +57,8 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     It first asks Orbit, and keeps every event that can still be delivered or retried. With --tasks, it only removes
     tasks that Orbit has removed too (see orbit-admin queue retention).
 
+    It also deletes old rows of the outbox that were submitted or discarded, which needs the privilege DELETE.
+
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
     """
     settings = read_settings(load)
@@ -67,10 +72,12 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     warn_of_exposure(dsn, variable)
     pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
     would = "would_remove" if dry_run else "removed"
+    sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
+    more = "" if sent is None else f" {would}_outbox_rows={sent}"
     if whole_tasks:
-        write_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}")
+        write_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}{more}")
     else:
-        write_lines(f"{would}_results={pruned.events} saved_bytes={pruned.saved_bytes}")
+        write_lines(f"{would}_results={pruned.events} saved_bytes={pruned.saved_bytes}{more}")
 
 
 async def _prune(
@@ -97,6 +104,23 @@ async def _prune(
             if whole_tasks:
                 return await pruner.tasks(before, dry_run=dry_run)
             return await pruner.results(before, without=horizon.given, dry_run=dry_run)
+
+
+async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
+    """Return the number of removed rows, or None if nobody uses the outbox."""
+    async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as deleting:
+        rows, remover = (Outbox(one, settings.credentials.queue_id) for one in (lane, deleting))
+        if await rows.summary() is None:
+            return None
+        count = 0
+        try:
+            async for page in rows.pages(State.SUBMITTED, State.DISCARDED, before=await rows.now() - older_than):
+                count += len(page) if dry_run else await remover.remove(page)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            say(f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it")
+        return count
 
 
 async def _note_losses(client: OrbitClient, settings: Settings) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import click
 import msgspec
 
+from orbit.mysql.lane import Lane
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_key
 from orbit.runtime.logs import configure_logging
@@ -25,13 +26,19 @@ from receiver.commands.looking import (
     members_of,
     with_discards,
 )
+from receiver.commands.outbox import members_of as entry_members
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.inbox.body import Body, body_of
-from receiver.observe.find import FailedResult, by_key, failed_in_orbit, told_by
+from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by
+from receiver.outbox.outcome import State as Sending
+from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import State
 from receiver.settings import load
 
 if TYPE_CHECKING:
+    from orbit.terminal.lines import Members
+    from receiver.inbox.look import Look
+    from receiver.outbox.rows import Entry
     from receiver.quarantine.rows import Quarantine
     from receiver.settings import Settings
 
@@ -62,21 +69,22 @@ async def show_task(
 ) -> None:
     """Show the view of a task: its newest known state.
 
-    If a result of the task has failed, this says so, with the cause and the id of its delivery.
+    If a result of the task has failed, this says so, with the cause and the id of its delivery. With --key, it also
+    says what has become of the task in the outbox. The exit code is 1 while no result is stored.
     """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with looking(settings) as (look, rows):
         failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
+        sent = None
         if key is not None:
-            async with OrbitClient(settings.url, settings.credentials) as client:
-                events = [told_by(one) for one in await by_key(look, client, key)]
-            # A task that was retried can be resolved later, so the last event need not be that of the last retry.
-            retried = {one.retry_of for one in events}
-            wanted = next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
+            sent = await _in_outbox(settings, key)
+            wanted = await _last_task(settings, look, key, sent)
         if (view := await look.view(wanted)) is None:
-            _missing(settings, f"task {task_id}" if key is None else f"key {key}", failed=bool(failed))
+            if sent is not None:
+                Printer(as_json).members(await _story(sent))
+            _missing(settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent))
         last = await look.events([view.last_event_id])
     row = {
         "task_id": wanted,
@@ -96,6 +104,8 @@ async def show_task(
         found |= document("result", view.result)
     if failed:
         found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
+    if sent is not None and sent.state != Sending.SUBMITTED:  # the result is that of an earlier task with the key
+        say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
     Printer(as_json).members(shown(found, documents={"result"} if show_result else ()))
 
 
@@ -124,6 +134,38 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
 
 
+async def _in_outbox(settings: Settings, key: str) -> Entry | None:
+    """Return the row with this key. If it was written with and without a queue, prefer one that is not submitted."""
+    async with Lane(settings.dsn, name="receiver-look") as lane:
+        rows = await Outbox(lane, settings.credentials.queue_id).keyed(key)
+    return min(rows, key=lambda one: one.state == Sending.SUBMITTED, default=None)
+
+
+async def _last_task(settings: Settings, look: Look, key: str, sent: Entry | None) -> str:
+    """Return the id of the last task with this key that has a stored result, or an empty text."""
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            events = [told_by(one) for one in await by_key(look, client, key)]
+    except NoKeyIndex as error:
+        if sent is None:
+            raise
+        say(f"manual retries are not shown: {error}")
+        return sent.task_id or ""
+    # A task that was retried can be resolved later, so the last event need not be that of the last retry.
+    retried = {one.retry_of for one in events}
+    return next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
+
+
+async def _story(sent: Entry) -> Members:
+    """Return the row of the outbox, and for a submitted task its state in Orbit."""
+    found = entry_members(sent)
+    if (task_id := sent.task_id) and (
+        task := await ask_orbit(lambda client, _: client.get_task(task_id), "Orbit does not say how far the task is")
+    ):
+        found["state_in_orbit"] = word(task.state.value)
+    return found
+
+
 async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
     """Find the results of a task that have failed, and say so."""
     failed = []
@@ -138,6 +180,6 @@ async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> lis
     return failed
 
 
-def _missing(settings: Settings, what: str, *, failed: bool = False) -> NoReturn:
-    has = "has stored no result of" if failed else "has nothing about"
+def _missing(settings: Settings, what: str, *, known: bool = False) -> NoReturn:
+    has = "has stored no result of" if known else "has nothing about"
     fail(f"{settings.consumer_name} {has} {what} of queue {settings.credentials.queue_id}", FAILURE)

@@ -30,6 +30,7 @@ from receiver.observe import restores
 from receiver.observe.backlog import discarded_in_orbit, read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck, NodeTooOld
 from receiver.settings import load_consume
@@ -49,6 +50,7 @@ CHECKS: Final = "checks"
 STORING: Final = "storing"
 MISTAKES: Final = "mistakes"
 RESTORES: Final = "restores"
+OUTBOX: Final = "outbox"
 
 T = TypeVar("T")
 
@@ -69,7 +71,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
     is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
     have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
-    events up to `not_compared_until`, so of these it is only known whether the last ones are stored.
+    events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
+    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000.
 
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
@@ -130,6 +133,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
         if backlog.uncounted:
             found["failing_uncounted"] = backlog.uncounted
+    outbox = found.pop(OUTBOX, None)
     wrong = problems(
         checks,
         database if isinstance(database, str) else None,
@@ -141,13 +145,18 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         storing=found.pop(STORING, False),
         mistakes=found.pop(MISTAKES, ()),
         restores=found.pop(RESTORES, ()),
+        outbox=outbox,
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
     ]
     if "missing_unknown" in found:
         silent.append(f"missing events: {found['missing_unknown']}")
-    return found | coverage, wrong, silent
+    found |= coverage
+    if outbox is not None:
+        behind_s = round(outbox.behind_s, 1)
+        found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
+    return found, wrong, silent
 
 
 async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
@@ -206,6 +215,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
     found[MISTAKES] = await recorded(lane, settings)
     found[RESTORES] = (await restores.notes(lane, settings.scope)).values()
+    found[OUTBOX] = await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary()
     found["quarantined"] = None
     if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()

@@ -27,6 +27,7 @@ from receiver.observe import restores
 from receiver.observe.mistakes import record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
+from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck
@@ -122,8 +123,10 @@ async def consume(
             on_invalid=handler.invalid,
         )
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
+        check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        relay = Relay(client, lanes, check.gone.removed_until, shutdown.drain)
         loss = LossWatch(
-            LossCheck(client, lanes, settings.scope, settings.subscription_id),
+            check,
             lanes,
             partial(_repair, client, lanes, settings, admission) if settings.repairs else None,
             partial(_pause_if_refused, admission, lanes, queue.health, restores.Witness(lanes, settings.scope)),
@@ -131,6 +134,7 @@ async def consume(
         stack.push_async_callback(loss.close)
         monitor = Monitor(
             loss=loss,
+            relay=relay,
             consumer=consumer,
             store=store,
             quarantine=quarantine,
@@ -165,7 +169,8 @@ async def consume(
         try:
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe)
-                await _run(consumer, [outages, early.run(), record(settings.mistakes, lanes, settings.scope)], shutdown)
+                mistakes = record(settings.mistakes, lanes, settings.scope)
+                await _run(consumer, relay, [outages, early.run(), mistakes, relay.run()], shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
 
@@ -262,7 +267,9 @@ async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Stor
         consumer.resume()
 
 
-async def _run(consumer: EventConsumer, watches: list[Coroutine[Any, Any, Never]], shutdown: Shutdown) -> None:
+async def _run(
+    consumer: EventConsumer, relay: Relay, watches: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
+) -> None:
     """Run the consumer, and the tasks that watch and stop it. All of them end before this returns."""
     # A watch only ends with an exception. The consumer must then end too, because nothing might resume it.
     needed = [asyncio.create_task(one, name="receiver-watch") for one in watches]
@@ -273,6 +280,8 @@ async def _run(consumer: EventConsumer, watches: list[Coroutine[Any, Any, Never]
     ]
     try:
         await asyncio.wait({running, *needed}, return_when=asyncio.FIRST_COMPLETED)
+        if running.done() and not shutdown.hard.is_set():
+            await relay.finish()
     finally:
         for task in (running, *needed, *stopping):
             task.cancel()

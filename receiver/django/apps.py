@@ -1,6 +1,7 @@
 """The app's configuration."""
 
 from django.apps import AppConfig
+from django.db.models.signals import post_migrate
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
@@ -11,7 +12,10 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        """Outside of a handler, this changes nothing."""
+        """Outside of handlers and tests, this changes nothing."""
         from receiver.django.lending import install  # noqa: PLC0415 - it needs the settings
+        from receiver.django.tables import empty_test_outbox  # noqa: PLC0415
 
         install()
+        # Django sends this signal after a flush too, but only for apps with models.
+        post_migrate.connect(empty_test_outbox)

@@ -106,17 +106,33 @@ def dsn_of(database: Mapping[str, Any]) -> str:
     return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
 
 
+def is_test_database(database: Mapping[str, Any]) -> bool:
+    """Return whether an entry of DATABASES has the name that Django gives it during tests. No I/O."""
+    return bool(database["NAME"].startswith(database["TEST"]["NAME"] or "test_"))
+
+
 def dsn_of_tests() -> str:
     """Return the DSN of Django's test database. Raises TypeError without one, and RuntimeError in a TestCase."""
-    database = _database() if _is_running() else None
-    if database is None or not database["NAME"].startswith(database["TEST"]["NAME"] or "test_"):
-        raise TypeError(f"dsn is needed, except in a test of Django with {APP} in INSTALLED_APPS")
-    if import_module("django.db").connections[alias()].in_atomic_block:
+    connection = _connection_of_tests()
+    if connection.in_atomic_block:
         raise RuntimeError(
             "the handler has a connection of its own, which cannot see this test's rows: use TransactionTestCase"
             " instead of TestCase, or django_db(transaction=True)"
         )
-    return dsn_of(database)
+    return dsn_of(connection.settings_dict)
+
+
+def rows_of_tests(query: str) -> list[tuple[Any, ...]]:
+    """Run a query on the connection of Django's running test. Raises TypeError without one."""
+    with _connection_of_tests().cursor() as cursor:
+        cursor.execute(query)
+        return list(cursor.fetchall())
+
+
+def _connection_of_tests() -> Any:
+    if not _is_running() or not is_test_database(_database()):
+        raise TypeError(f"dsn is needed, except in a test of Django with {APP} in INSTALLED_APPS")
+    return import_module("django.db").connections[alias()]
 
 
 async def dsn_of_async_tests() -> str:

@@ -11,7 +11,7 @@ So your rows are committed together with the event, once, or not at all. If the 
 is rolled back, and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
-the database, such as sending an e-mail. Write a row for that, and let another process send it after the COMMIT.
+the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from receiver.handler.threads import in_thread
 from receiver.handler.transaction import CURRENT, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.schema import outbox_advice
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -196,6 +197,8 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
         errno = errno_of(cause)
     elif type(cause).__module__ == "django.db.utils":
         errno = next((number for number in cause.args[:1] if type(number) is int), None)
+    if errno is not None:
+        reason = reason or outbox_advice(cause)
     if errno in DENIED:
         reason = reason or "the account lacks a privilege: GRANT it"
     line = line_of(failure)

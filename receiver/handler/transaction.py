@@ -125,7 +125,7 @@ class Call:
         self._connection = _Connection(engine.sync_engine, dbapi)
         self._connection.dbapi = dbapi
         self._connection.begin()
-        self._event = event
+        self.event = event
         self.dbapi = dbapi
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
@@ -215,7 +215,7 @@ class Call:
     def report(self, mistake: Mistake) -> None:
         """Report a mistake, from any thread."""
         with suppress(RuntimeError):  # the event loop is closed
-            self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self._event)
+            self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self.event)
 
     def _watched(self, kind: type, *arguments: Any, **options: Any) -> Any:
         made = _watching(kind)(*arguments, **options)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sqlalchemy import Column, Index, MetaData, String, Table, text
-from sqlalchemy.dialects.mysql import BIGINT, DATETIME, MEDIUMTEXT, TEXT, TINYINT
+from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import expected_shape
 
@@ -110,6 +110,26 @@ receiver_state: Final = Table(
     **_OPTIONS,
 )
 
+receiver_outbox: Final = Table(
+    "receiver_outbox",
+    metadata,
+    Column("operation_key", String(128), primary_key=True, nullable=False, comment="任务的操作键"),
+    _id("queue_id", primary_key=True, comment="目标队列的标识；空串表示本库唯一有接收方的队列"),
+    Column("handler", String(128), nullable=False, comment="任务要求的处理器名称"),
+    Column("request", MEDIUMTEXT(), nullable=False, comment="提交请求的 JSON 原文，不含队列"),
+    Column("request_bytes", INTEGER(unsigned=True), nullable=False, comment="请求原文的字节数"),
+    Column("request_sha256", String(64), nullable=False, comment="请求内容的 SHA-256，用来识别同键不同内容"),
+    Column("trace", String(568), nullable=True, comment="写入时的 W3C 追踪上下文，没有时为 NULL"),
+    Column("state", String(16), nullable=False, comment="waiting、submitted、refused 或 discarded"),
+    _id("task_id", nullable=True, comment="平台给出的任务标识，尚未提交时为 NULL"),
+    Column("reason", String(500), nullable=True, comment="最近一次未能提交的原因，不含任务内容"),
+    _time("created_at", comment="写入或由人重试的时间，数据库时钟的 UTC"),
+    _time("due_at", comment="等待中的行是下次尝试的时间，其他行是进入该状态的时间"),
+    Index("by_state", "state", "queue_id", "due_at"),
+    comment="Result Inbox, version 4",
+    **_OPTIONS,
+)
+
 SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
 """The expected shapes of the two tables that a receiver cannot work without."""
 
@@ -118,6 +138,9 @@ QUARANTINE_SHAPE: Final = {receiver_quarantine.name: expected_shape(receiver_qua
 
 STATE_SHAPE: Final = {receiver_state.name: expected_shape(receiver_state)}
 """The expected shape of the state. Without this table, a receiver cannot be bound to its subscription."""
+
+OUTBOX_SHAPE: Final = {receiver_outbox.name: expected_shape(receiver_outbox)}
+"""The expected shape of the outbox. Only applications that submit tasks through it need this table."""
 
 PLATFORM_TABLES: Final = frozenset(
     {
@@ -137,6 +160,16 @@ PLATFORM_TABLES: Final = frozenset(
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
     """Hide the receiver's tables from Alembic's autogenerate: `context.configure(include_name=include_name)`."""
     return type_ != "table" or name not in metadata.tables
+
+
+def outbox_advice(error: BaseException) -> str:
+    """Return what a driver's error means if it comes from the INSERT into the outbox, and otherwise an empty text."""
+    match error.args:
+        case (1048, str(message)) if "'request_sha256'" in message:
+            return "the outbox has this key with other content: give each task its own key"
+        case (1146, str(message)) if f".{receiver_outbox.name}'" in message:
+            return "the database has no outbox: use the receiver's database, and run `receiver migrate`"
+    return ""
 
 
 def schema_sql() -> str:

@@ -6,7 +6,7 @@ docs/metrics.md explains each metric and each check.
 from __future__ import annotations
 
 from importlib.metadata import version
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import BUDGET_SPENT, DatabaseError, Kind
@@ -15,6 +15,7 @@ from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import STOPPED, TESTED
+from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
     import asyncio
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
     from receiver.observe.tally import Tally
+    from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
     from receiver.repair.loss.watch import LossWatch
@@ -42,7 +44,7 @@ ASK_EVERY_S: Final = 1.0
 LOOK_UP: Final = 64
 
 COUNT_EVERY_S: Final = 10.0
-"""The events in the quarantine are counted at most this often."""
+"""The events in the quarantine and the tasks in the outbox are counted at most this often."""
 
 _PROBLEMS: Final = {
     Kind.BACK_OFF: "the server is overloaded, or has no space",
@@ -67,6 +69,7 @@ class Monitor:
         mistakes: Mistakes,
         draining: asyncio.Event,
         loss: LossWatch,
+        relay: Relay,
     ) -> None:
         self.consumer = consumer
         self._store = store
@@ -82,6 +85,8 @@ class Monitor:
         self._draining = draining
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
+        self._relay = relay
+        self._unsent = Recent(self._summarise, every_s=COUNT_EVERY_S)
 
     @property
     def pages(self) -> Pages:
@@ -92,6 +97,7 @@ class Monitor:
         """End a question to the database that is under way."""
         await self._database.close()
         await self._quarantined.close()
+        await self._unsent.close()
 
     async def checks(self) -> dict[str, str | None]:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
@@ -114,7 +120,9 @@ class Monitor:
         """Answer with the current values."""
         if self.health.in_doubt:
             await self._database.get()
-        return metrics.page(self._collect(await self.quarantined()))
+        waiting = await self.quarantined()
+        summary = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
+        return metrics.page(chain(self._collect(waiting), self._of_outbox(summary)))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
@@ -141,6 +149,27 @@ class Monitor:
             return len(await self._quarantine.open_ids(budget_s=ANSWER_S))
         except DatabaseError:
             return None
+
+    async def _summarise(self) -> Summary | None:
+        try:
+            return await Outbox(self._lanes, self._store.scope["queue_id"], budget_s=ANSWER_S).summary() or Summary()
+        except DatabaseError:
+            return None
+
+    def _of_outbox(self, summary: Summary | None) -> Iterator[Metric]:
+        yield metrics.counter(
+            "receiver_outbox_submitted_total", "Tasks of the outbox that Orbit has accepted.", self._relay.submitted
+        )
+        if summary is not None:
+            yield metrics.gauge(
+                "receiver_outbox_tasks",
+                "Tasks in the outbox that are not submitted, of all instances.",
+                {"waiting": summary.waiting, "refused": summary.refused},
+                "state",
+            )
+            yield metrics.gauge(
+                "receiver_outbox_oldest_waiting_seconds", "The age of the oldest waiting task.", summary.behind_s
+            )
 
     def _collect(self, waiting: int | None) -> Iterator[Metric]:
         counts, tally, load = self.consumer.counts, self.tally, self._lanes.load

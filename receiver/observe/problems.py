@@ -9,6 +9,7 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
@@ -17,10 +18,12 @@ if TYPE_CHECKING:
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.observe.restores import Seen
+    from receiver.outbox.rows import Summary
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
 DOUBT_S: Final = 60.0
+UNSENT_S: Final = 60.0
 BEHIND_S: Final = 300.0
 """A page judges one moment, so its limits differ from those of the alerts, which watch for minutes."""
 
@@ -53,6 +56,7 @@ def problems(
     storing: bool = False,
     mistakes: Iterable[Recorded] = (),
     restores: Collection[Seen] = (),
+    outbox: Summary | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
@@ -60,7 +64,7 @@ def problems(
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
     event was stored a moment ago.
     """
-    found = [*_restore(restores), *_now(checks, database), *map(_mistake, mistakes)]
+    found = [*_restore(restores), *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
     every = checks.get("handler")
     if every and not any(map(_of_handler, failing)):
@@ -200,6 +204,36 @@ def _mistake(recorded: Recorded) -> Problem:
         section="ReceiverHandlerMistake",
         urgent=True,
     )
+
+
+def _unsent(outbox: Summary | None) -> Iterator[Problem]:
+    def tasks(count: int) -> str:
+        return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
+
+    if outbox is not None and outbox.refused:
+        yield Problem(
+            source="outbox",
+            title=f"{tasks(outbox.refused)} cannot be submitted",
+            advice="Such a task is set aside until you retry or discard it. The list has the reason:",
+            command="receiver outbox list",
+            section="ReceiverOutboxRefused",
+            urgent=True,
+        )
+    if outbox is not None and (outbox.reason or outbox.unserved or outbox.behind_s > UNSENT_S):
+        if outbox.unserved:
+            advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
+        elif outbox.reason:
+            advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
+        else:
+            advice = "Check that a receiver of 0.3.0 or newer runs for this queue, and read its log."
+        yield Problem(
+            source="outbox",
+            title=f"{tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
+            advice=f"{advice} Nothing is lost. To see the tasks:",
+            command="receiver outbox list",
+            section="ReceiverOutboxWaits",
+            urgent=True,
+        )
 
 
 def _quarantined(count: int, uncounted: str | None) -> Problem:

@@ -44,6 +44,8 @@ _log = logging.getLogger(__name__)
 T = TypeVar("T")
 SubmitResult: TypeAlias = TaskSubmitted | OrbitError
 """The result of one task of `OrbitClient.submit_many`."""
+Keyed: TypeAlias = tuple[str, SubmitTask] | tuple[str, SubmitTask, TraceContext | None]
+"""An operation key and its task. A task that has waited in an outbox also has the trace in which it was made."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,7 @@ class TaskCalls:
         """Cancel one task. The id must be valid."""
         return await self._http.call("POST", f"/v1/tasks/{task_id}/cancel", Task, body=CancelTask())
 
-    async def submit_many(self, tasks: Iterable[tuple[str, SubmitTask]]) -> list[SubmitResult]:
+    async def submit_many(self, tasks: Iterable[Keyed]) -> list[SubmitResult]:
         """Submit tasks with few requests, one after the other."""
         results: list[SubmitResult] = []
         connected = True
@@ -114,7 +116,7 @@ class TaskCalls:
         await self._submits.drained()
         await self._reads.drained()
 
-    def _entry(self, operation_key: str, task: SubmitTask) -> _Entry:
+    def _entry(self, operation_key: str, task: SubmitTask, trace: TraceContext | None = None) -> _Entry:
         for name, time in (("latest_start_at", task.latest_start_at), ("not_before", task.not_before)):
             if time is not UNSET:
                 try:
@@ -126,19 +128,19 @@ class TaskCalls:
             raise InvalidRequest(f"task: is larger than {self._size_bytes} bytes")
         key = check_operation_key(operation_key)
         size = len(content) + len(key) + len('{"operation_key":"","task":},')
-        trace = tracing.current()
+        trace = trace or tracing.current()
         if trace is not None:
             size += len(trace.text) + len(',"traceparent":"","tracestate":""')
         return _Entry(key, Raw(content), task.payload, size, trace)
 
-    def _parts(self, tasks: Iterable[tuple[str, SubmitTask]]) -> Iterator[list[_Entry | InvalidRequest]]:
+    def _parts(self, tasks: Iterable[Keyed]) -> Iterator[list[_Entry | InvalidRequest]]:
         """Divide tasks into requests. An invalid task is not sent, but keeps its place."""
         part: list[_Entry | InvalidRequest] = []
         total = 0
-        for operation_key, task in tasks:
+        for keyed in tasks:
             entry: _Entry | InvalidRequest
             try:
-                entry = self._entry(operation_key, task)
+                entry = self._entry(*keyed)
                 size = entry.size
             except InvalidRequest as error:
                 entry, size = error, 0

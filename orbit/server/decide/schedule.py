@@ -11,9 +11,9 @@ import msgspec
 from msgspec import UNSET
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http import submission
 from orbit.protocol.http.schedules import CatchUp, DeclareSchedule, Overlap
 from orbit.protocol.json.values import parse_time
-from orbit.server.decide import submission
 from orbit.server.decide.recurrence import Cron, Interval, Rule
 
 if TYPE_CHECKING:

@@ -25,10 +25,11 @@ from sqlalchemy import bindparam, func, select, update
 from orbit.mysql.rows import Batch, InsertRows, UpdateRows
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode
+from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import OVER, DeliveryState, SubmitTask
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
-from orbit.server.decide import event, submission
+from orbit.server.decide import event
 from orbit.server.decide import task as decide
 from orbit.server.records.keys import missing_columns
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks

@@ -15,6 +15,7 @@ from receiver.inbox.look import Look, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.restores import Seen, notes
+from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class Stored(NamedTuple):
     refused: list[Entry] | None
     mistakes: list[Recorded]
     restores: list[Seen]
+    unsent: Summary | None
 
 
 class Day(NamedTuple):
@@ -80,6 +82,7 @@ class Facts:
         self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts)
         self.look = Look(self._lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self._lanes, **settings.scope)
+        self.outbox = Outbox(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
         self._counted: dict[datetime, int] = {}
         self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
@@ -112,14 +115,15 @@ class Facts:
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
         mistakes = await recorded(self._lanes, self.settings)
         seen = list((await notes(self._lanes, self.settings.scope)).values())
+        unsent = await self.outbox.summary()
         try:
             if tables.searchable:
                 events = await self.look.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.look.times()
-                return Stored(tables, events, oldest, None, refused, mistakes, seen)
+                return Stored(tables, events, oldest, None, refused, mistakes, seen, unsent)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused, mistakes, seen)
+        return Stored(tables, None, None, None, refused, mistakes, seen, unsent)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

@@ -99,6 +99,7 @@ class Pages:
             storing=time.time() - tally.last_stored < STORING_S,
             mistakes=() if known is None else known.mistakes,
             restores=() if known is None else known.restores,
+            outbox=None if known is None else known.unsent,
         )
         return self._content(
             "overview.html",
@@ -141,14 +142,15 @@ class Pages:
             view, event = await look.view(wanted), await look.event(wanted)
             refused = await self._facts.quarantine.about(as_id, key)
             last = [] if view is None else await look.events([view.last_event_id])
-            keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused))
+            unsent = await self._facts.outbox.keyed(key)
+            keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
         asking = partial(failed_in_orbit, self._client, self._facts.settings.subscription_id, as_id, key)
         failed = [] if refused or event else await answer_of(asking(), FIND_S)
         if keyed:
-            return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed)
+            return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed, outbox=unsent)
         return self._content(
             "found.html",
-            HTTPStatus.OK if view or event else HTTPStatus.NOT_FOUND,
+            HTTPStatus.OK if view or event or unsent else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
             about=told_by(last[0]) if last else Told(),
@@ -158,6 +160,7 @@ class Pages:
             text="text" in request.query,
             refused=refused,
             failed=failed,
+            outbox=unsent,
         )
 
     async def _keyed(self, key: str, *, optional: bool) -> list[Row]:

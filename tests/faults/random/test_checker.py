@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.chaos.checker import violations
-from tests.support.chaos.history import UNCONFIRMED, History, InboxRow, Snapshot, Told, ViewRow
+from tests.support.chaos.history import UNCONFIRMED, History, InboxRow, Orders, Snapshot, Told, ViewRow
 from tests.support.wire.events import an_event
 from toxiproxy import Entry, Journal, Point
 
@@ -66,6 +66,8 @@ def test_a_right_run_violates_nothing() -> None:
         (replace(RIGHT, told=[Told(UNCONFIRMED, OTHER.event_id)]), "doubt_is_resolved"),
         (replace(RIGHT, told=[Told("event applied", EVENT.event_id)] * 2), "nothing_doubled"),
         (replace(RIGHT, ended={EVENT.task_id: (EVENT.task_version + 1, EVENT.state)}), "every_end_has_its_event"),
+        (replace(RIGHT, orders=Orders({1}, tasks={EVENT.task_id: "order-1"})), "committed_orders_have_their_tasks"),
+        (replace(RIGHT, orders=Orders(tasks={EVENT.task_id: "order-5"})), "other_orders_have_no_tasks"),
         (replace(RIGHT, ended={}), "every_end_has_its_event"),
         (replace(RIGHT, accepted=frozenset()), "every_end_has_its_event"),
         (replace(RIGHT, connections=[connection(*STORING, "lost OK", "INSERT")]), "doubt_ends_its_connection"),

@@ -29,4 +29,6 @@ async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after
     # Otherwise, the run would prove little.
     assert run.history is not None
     assert len(run.history.sent) > EVENTS
+    assert run.history.orders.committed
+    assert run.rolled_back
     assert len(run.history.final.bookings) >= len(run.tasks)

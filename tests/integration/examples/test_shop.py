@@ -9,11 +9,9 @@ import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
-from examples.shop.models import Base, Message, Order, database_url
-from examples.shop.outbox import send_next
+from examples.shop.models import Base, Order, database_url
 from examples.shop.results import on_result, on_result_with_webhook
-from orbit.sdk import OrbitClient, TaskState
-from receiver.testing import apply, make_event
+from receiver.testing import apply, make_event, submitted
 from tests.support.checkout import ROOT
 from tests.support.receiver.process import receiver_variables
 
@@ -44,31 +42,10 @@ async def test_the_demo_pays_every_order_and_the_migration_fits_the_models(varia
     assert process.returncode == 0
     assert b"webhooks=6 idempotency_keys=3" in out
     assert await receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}] * 3
-    assert len(await receiver.views()) == 3
-    assert await receiver.sql("SELECT * FROM outbox") == []
+    assert await receiver.sql("SELECT state FROM receiver_outbox") == [{"state": "submitted"}] * 6
 
 
-async def test_a_task_survives_a_refusal_and_a_crash_and_is_created_once(variables, sessions, receiver):
-    async with sessions.begin() as session:
-        session.add(Message(kind="task", key="order-1", body={"cents": 5}))
-    async with (
-        OrbitClient.from_environment(variables) as orbit,
-        OrbitClient.from_environment(variables | {"ORBIT_TOKEN": "tok_" + "0" * 32}) as refused,
-    ):
-        async with sessions.begin() as session:
-            assert await send_next(session, refused, None, "")
-        assert await receiver.sql("SELECT failures FROM outbox") == [{"failures": 1}]
-        await receiver.sql("UPDATE outbox SET due_at = UTC_TIMESTAMP()")
-        for begin, left in ((sessions, 1), (sessions.begin, 0)):  # the first never commits
-            async with begin() as session:
-                assert await send_next(session, orbit, None, "")
-            assert len((await orbit.list_tasks(TaskState.WAITING)).tasks) == 1
-            assert len(await receiver.sql("SELECT * FROM outbox")) == left
-
-
-@pytest.mark.parametrize(
-    ("handler", "webhooks"), [(on_result, []), (on_result_with_webhook, [{"key": "paid-order-1"}])]
-)
+@pytest.mark.parametrize(("handler", "webhooks"), [(on_result, []), (on_result_with_webhook, ["paid-order-1"])])
 async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(sessions, receiver, handler, webhooks):
     async with sessions.begin() as session:
         session.add(Order(order_key="order-1", cents=5))
@@ -81,4 +58,4 @@ async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(
     ):
         await apply(handler, event, dsn=receiver.dsns.run.render())
         assert await receiver.sql("SELECT state FROM orders") == [{"state": state}]
-    assert await receiver.sql("SELECT `key` FROM outbox") == webhooks
+    assert [one.key for one in await submitted(dsn=receiver.dsns.run.render())] == webhooks

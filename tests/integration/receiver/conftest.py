@@ -9,6 +9,7 @@ import pytest
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.receiver.commands import Commands, commands
 from tests.support.receiver.notes import lane  # noqa: F401 - a fixture
+from tests.support.receiver.outbox import Application
 from tests.support.receiver.process import receiver_variables, subscribe
 
 if TYPE_CHECKING:
@@ -47,3 +48,9 @@ def other_dsns(mysql: MySQLServer) -> Iterator[ReceiverDSNs]:
     database = mysql.create_database("other")
     yield receiver_accounts(mysql, database)
     mysql.drop_database(database)
+
+
+@pytest.fixture
+def application(receiver, platform_dsn, credentials, variables):
+    """An application that submits its tasks through the outbox."""
+    return Application(receiver, platform_dsn, credentials, variables)

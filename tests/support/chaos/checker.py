@@ -12,6 +12,7 @@ from itertools import pairwise
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from tests.support.chaos.orders import FIRST, SECOND
 from toxiproxy import Point
 
 if TYPE_CHECKING:
@@ -170,6 +171,24 @@ def every_end_has_its_event(history: History) -> Iterator[str]:
             yield f"task {task_id} is {state}, but there is no event about it"
 
 
+def committed_orders_have_their_tasks(history: History) -> Iterator[str]:
+    """In the end, each committed order has one task of each type, and each of them has had an effect."""
+    keys = Counter(history.orders.tasks.values())
+    for key in (f"{kind}{number}" for number in history.orders.committed for kind in (FIRST, SECOND)):
+        if keys[key] != 1:
+            yield f"{key} has {keys[key]} tasks"
+    for task_id, key in history.orders.tasks.items():
+        if not history.final.effects.get(task_id):
+            yield f"{key} has no result"
+
+
+def other_orders_have_no_tasks(history: History) -> Iterator[str]:
+    """An order that was rolled back, or whose COMMIT did not happen, has no task."""
+    for key in history.orders.tasks.values():
+        if int(key.rpartition("-")[2]) not in history.orders.committed | history.orders.taken_back:
+            yield f"{key} has a task, but its order was not committed"
+
+
 INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
     {
         one.__name__: one
@@ -186,6 +205,8 @@ INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
             doubt_ends_its_connection,
             only_whole_transactions_are_committed,
             every_end_has_its_event,
+            committed_orders_have_their_tasks,
+            other_orders_have_no_tasks,
         )
     }
 )

@@ -161,8 +161,9 @@ async def go_back(world: World, planned: Planned) -> None:
             with suppress(pymysql.MySQLError):  # the platform's MySQL is away
                 now = await asyncio.to_thread(look.snapshot, dsn, world.platform_dsn, world.subscription_id)
                 later = now.acknowledged.intersection(now.inbox) - events_in(earlier)
-        gone = events_in(await asyncio.to_thread(restore, dsn, earlier)) - events_in(earlier)
-        world.taken_back.update(gone)
+        replaced = await asyncio.to_thread(restore, dsn, earlier)
+        world.taken_back.update(events_in(replaced) - events_in(earlier))
+        world.orders_taken_back.update(number for (number,) in set(replaced["placed"]) - set(earlier["placed"]))
         assert later - events_in(await asyncio.to_thread(dump, dsn)), "no acknowledged event is gone"
 
 

@@ -51,6 +51,17 @@ class Told(NamedTuple):
     event_id: str
 
 
+class Orders(NamedTuple):
+    """The numbers of the orders that are committed in the end, and of those that a restore has taken back.
+
+    `tasks` has the key of each of the platform's tasks that belongs to an order, by its id.
+    """
+
+    committed: frozenset[int] = frozenset()
+    taken_back: frozenset[int] = frozenset()
+    tasks: Mapping[str, str] = {}
+
+
 @dataclass(frozen=True)
 class History:
     """One run. `sent` has the text of each event that the platform has for the subscription.
@@ -68,6 +79,7 @@ class History:
     accepted: frozenset[str] = frozenset()
     connections: Sequence[Sequence[Entry]] = ()
     taken_back: Mapping[str, int] = field(default_factory=dict)
+    orders: Orders = field(default_factory=Orders)
     _parsed: dict[str, Event] = field(default_factory=dict, repr=False)
 
     @property

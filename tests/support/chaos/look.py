@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.chaos.history import InboxRow, Snapshot, ViewRow
+from tests.support.chaos.history import InboxRow, Orders, Snapshot, ViewRow
+from tests.support.chaos.orders import FIRST, SECOND
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -75,6 +76,23 @@ def ended(platform: DSN, queue_id: str) -> dict[str, tuple[int, str]]:
             (queue_id,),
         )
         return {task_id: (version, state) for task_id, version, state in cursor.fetchall()}
+
+
+def orders(receiver: DSN, platform: DSN, taken_back: set[int]) -> Orders:
+    """The application's orders, and the platform's tasks with their keys."""
+    with admin_cursor(receiver) as cursor:
+        cursor.execute("SELECT number FROM placed")
+        committed = frozenset(number for (number,) in cursor.fetchall())
+    with admin_cursor(platform) as cursor:
+        cursor.execute("SELECT task_id, operation_key FROM tasks")
+        tasks = {task_id: key for task_id, key in cursor.fetchall() if key.startswith((FIRST, SECOND))}
+    return Orders(committed, frozenset(taken_back), tasks)
+
+
+def unsubmitted(receiver: DSN) -> int:
+    """The number of tasks that wait in the outbox."""
+    with admin_cursor(receiver) as cursor:
+        return cursor.execute("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'")
 
 
 def open_transactions(server: DSN) -> list[str]:

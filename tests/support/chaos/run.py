@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import pymysql
 from msgspec import Raw
+from sqlalchemy.exc import DBAPIError
 
 from orbit.protocol.http.tasks import Resolution, ResolveTask, TaskState
 from orbit.sdk import OrbitClient
-from tests.support.chaos import look
+from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.history import History, Snapshot, connections_of
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from typing import Never
 
 PAUSE_S: Final = 0.2
-"""Between two tasks of one producer."""
+"""Between two orders."""
 LOOK_S: Final = 1.0
 DRAIN_S: Final = 300.0
 CLOSE_S: Final = 5.0
@@ -51,6 +52,8 @@ class Run:
     over: bool = False
     """Whether all faults have fired, and no more work is needed."""
     tasks: list[str] = field(default_factory=list)
+    placed: int = 0
+    rolled_back: int = 0
     reviewed: set[str] = field(default_factory=set)
     snapshots: list[Snapshot] = field(default_factory=list)
     violations: dict[str, list[str]] = field(default_factory=dict)
@@ -67,6 +70,10 @@ class Run:
         history, wrong = self.history, self.violations
         doubts = history.in_doubt()
         facts = {
+            "orders": len(history.orders.committed),
+            "rolled_back": self.rolled_back,
+            "orders_taken_back": len(history.orders.taken_back),
+            "their_tasks": len(history.orders.tasks),
             "events": len(history.sent),
             "applied": sum(row.applied for row in history.final.inbox.values()),
             "duplicates": sum(line.message == "event duplicate" for line in history.told),
@@ -125,7 +132,7 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
                 await workers.enter_async_context(running(handlers.runner(), client, stop_s=10.0, alone=False))
             looking = asyncio.create_task(_look(run, world))
             reviewing = asyncio.create_task(_review(run, producers[0]))
-            producing = [asyncio.create_task(_produce(run, client)) for client in producers]
+            producing = [asyncio.create_task(_order(run, world)), asyncio.create_task(_cancel(run, producers[1]))]
             await asyncio.gather(*(_cause(run, world, one) for one in run.planned))
             run.say("all faults are over; waiting until everything has come to rest")
             run.over = True
@@ -135,7 +142,10 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
         await _stop(run, world)
         await asyncio.to_thread(world.save_logs)
         run.snapshots.append(await _snapshot(world))
+        orders = await asyncio.to_thread(look.orders, world.receiver_dsn, world.platform_dsn, world.orders_taken_back)
+        run.tasks += orders.tasks
         run.history = History(
+            orders=orders,
             sent=await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id),
             snapshots=run.snapshots,
             taken_back=world.taken_back,
@@ -169,17 +179,25 @@ async def _cause(run: Run, world: World, planned: Planned) -> None:
         run.say(f"fired {run.fired}/{len(run.planned)}: {planned.name}")
 
 
-async def _produce(run: Run, client: OrbitClient) -> None:
-    """Submit tasks until the faults are over. Some are long, and some are cancelled."""
-    number = 0
-    while not run.over or len(run.tasks) < run.least_tasks:
+async def _order(run: Run, world: World) -> None:
+    """Be the application until the faults are over. It rolls every fifth order back, and gives up after an error."""
+    engine, number = shop.engine_of(world.receiver_dsn), 0
+    while not run.over or 2 * (run.placed - len(world.orders_taken_back)) < run.least_tasks:
         number += 1
-        cancelled = number % 6 == 0
-        task_id = await submit(client, number, long=number % 8 == 0, handler=NOBODY if cancelled else None)
-        run.tasks.append(task_id)
-        if cancelled:
-            await persist(lambda task_id=task_id: client.cancel_task(task_id))
+        commit = number % 5 != 0
+        with suppress(DBAPIError):
+            await asyncio.to_thread(shop.place, engine, number, commit=commit)
+            run.placed += commit
+            run.rolled_back += not commit
         await asyncio.sleep(PAUSE_S)
+
+
+async def _cancel(run: Run, client: OrbitClient) -> None:
+    """Submit tasks without the outbox, and cancel them."""
+    while not run.over:
+        run.tasks.append(task_id := await submit(client, len(run.tasks), handler=NOBODY))
+        await persist(lambda task_id=task_id: client.cancel_task(task_id))
+        await asyncio.sleep(4 * PAUSE_S)
 
 
 async def _review(run: Run, client: OrbitClient) -> Never:
@@ -213,12 +231,15 @@ async def _drain(run: Run, world: World) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(DRAIN_S):
             while True:
+                # In this order: each result in the snapshot has left its next task in the outbox, or in Orbit.
+                now = await _snapshot(world)
+                unsubmitted = await asyncio.to_thread(look.unsubmitted, world.receiver_dsn)
+                tasks = await asyncio.to_thread(look.orders, world.receiver_dsn, world.platform_dsn, set())
                 ended = await asyncio.to_thread(look.ended, world.platform_dsn, world.queue_id)
                 sent = await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id)
                 states = {state for _, state in ended.values()}
-                over = ended.keys() >= set(run.tasks) and TaskState.NEEDS_REVIEW not in states
-                now = await _snapshot(world)
-                if over and now.acknowledged.intersection(now.inbox) >= sent.keys():
+                over = ended.keys() >= {*run.tasks, *tasks.tasks} and TaskState.NEEDS_REVIEW not in states
+                if over and not unsubmitted and now.acknowledged.intersection(now.inbox) >= sent.keys():
                     return
                 await asyncio.sleep(0.5)
 

@@ -1,12 +1,13 @@
-"""The application of a run: two tables, and handlers that write them."""
+"""The application of a run: its tables, the transaction of an order, and handlers for the results."""
 
-from sqlalchemy import CHAR, ForeignKey, String
+from sqlalchemy import CHAR, ForeignKey, NullPool, String, create_engine
 from sqlalchemy.dialects import mysql
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 from sqlalchemy.schema import CreateTable
 
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver import Router
+from receiver import Router, outbox
+from tests.support.chaos.orders import first_task, second_tasks
 
 HANDLERS = {
     "orm": {"RECEIVER_HANDLER": f"{__name__}:on_result"},
@@ -39,6 +40,27 @@ class Booking(Base):
     order: Mapped[Order] = relationship()
 
 
+class Placed(Base):
+    """One for each order that the application has committed."""
+
+    __tablename__ = "placed"
+    number: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+
+
+def engine_of(dsn):
+    return create_engine(dsn.render().replace("mysql:", "mysql+pymysql:", 1).partition("?")[0], poolclass=NullPool)
+
+
+def place(engine, number, *, commit):
+    """Write an order with its first task. Raises DBAPIError, also if the COMMIT may have happened."""
+    with Session(engine) as session:
+        session.add(Placed(number=number))
+        session.flush()
+        session.execute(outbox.task(**first_task(number)))
+        if commit:
+            session.commit()
+
+
 def create_tables(dsn):
     with admin_cursor(dsn) as cursor:
         for table in Base.metadata.sorted_tables:
@@ -52,6 +74,8 @@ async def on_result(transaction, event):
     order.state = event.state
     order.results += 1
     session.add(Booking(event_id=event.event_id, order=order))
+    for task in second_tasks(event):
+        await session.execute(outbox.task(**task))
 
 
 batches = Router()
@@ -65,3 +89,5 @@ async def on_results(transaction, events):
     order = order.on_duplicate_key_update(state=order.inserted.state, results=Order.results + 1)
     await transaction.execute(order, [{name: row[name] for name in ("task_id", "state")} for row in rows])
     await transaction.execute("INSERT INTO bookings (event_id, task_id) VALUES (:event_id, :task_id)", rows)
+    for task in (task for event in events for task in second_tasks(event)):
+        await transaction.execute(outbox.task(**task))

@@ -15,6 +15,7 @@ from orbit.protocol.http.tasks import RecoverySafety, RetryPolicy, SubmitTask, T
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, TaskContext, TransportError, WorkerFailure, WorkerRunner
 from orbit.sdk.session.supervise import Timing
+from tests.support.chaos.orders import ATTEMPTS, HANDLERS
 from tests.support.platform.clients import task
 
 if TYPE_CHECKING:
@@ -22,10 +23,8 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.history import AttemptRecord
 
-ATTEMPTS: Final = 4
 LONG_S: Final = 2.5  # of a lease of six seconds, which is renewed after a third of it
 QUIET_S: Final = 120.0
-HANDLERS: Final = ("chaos.async", "chaos.sync")
 
 
 @dataclass

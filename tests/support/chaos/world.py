@@ -123,6 +123,7 @@ class World:
         self.proxies: dict[str, list[MySQLProxy]] = {"platform": [], "receiver": []}
         """One for each node and each receiver, in front of the MySQL of its side."""
         self.taken_back: Counter[str] = Counter()
+        self.orders_taken_back: set[int] = set()
         self.busy = {name: asyncio.Lock() for name in ("node 0", "node 1", "platform", "receiver")}
 
     async def __aenter__(self) -> Self:

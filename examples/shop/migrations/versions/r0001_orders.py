@@ -1,4 +1,4 @@
-"""Create the orders and the outbox."""
+"""Create the orders."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -13,12 +13,4 @@ def upgrade() -> None:
         sa.Column("order_key", sa.String(128, collation="utf8mb4_bin"), primary_key=True),
         sa.Column("cents", sa.Integer, nullable=False),
         sa.Column("state", sa.String(32), nullable=False),
-    )
-    op.create_table(
-        "outbox",
-        sa.Column("kind", sa.String(16), primary_key=True),
-        sa.Column("key", sa.String(128, collation="utf8mb4_bin"), primary_key=True),
-        sa.Column("body", sa.JSON, nullable=False),
-        sa.Column("failures", sa.Integer, nullable=False),
-        sa.Column("due_at", sa.DateTime, nullable=False, index=True),
     )

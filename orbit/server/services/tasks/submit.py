@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, NotCommitted
 from orbit.protocol.errors import ApiError
+from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_ids
-from orbit.server.decide import submission
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services.access import Caller, check_queue
 from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle

@@ -23,13 +23,13 @@ from orbit.protocol.http.batch import (
     SubmitVerdicts,
     TaskSubmitted,
 )
+from orbit.protocol.http.convert import convert
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.trace import TraceContext
 from orbit.server.offload import offload
 from orbit.server.services.access import Permission
 from orbit.server.services.tasks import read, submit
 from orbit.server.web.errors import Refusals
-from orbit.server.web.http.body import convert
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint
 
 if TYPE_CHECKING:

@@ -19,6 +19,7 @@ from receiver.inbox.health import Health
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
+from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
 from receiver.repair.loss.check import LossCheck
@@ -127,6 +128,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
             tally=tally,
             mistakes=Mistakes(),
+            relay=Relay(client, lanes, None, asyncio.Event()),
             draining=asyncio.Event(),
         )
         stack.push_async_callback(monitor.close)

@@ -13,8 +13,9 @@ from django.db.models import F
 from django.test import TestCase, TransactionTestCase
 
 from receiver import Router
+from receiver.django import outbox
 from receiver.handler.guard import NotAllowed
-from receiver.testing import HandlerWarning, apply, apply_sync, make_event
+from receiver.testing import HandlerWarning, apply, apply_sync, make_event, submitted_sync
 from tests.support.django_site.shop.models import Booking, Order, Thing
 from tests.support.django_site.shop.results import on_async_result, on_result
 
@@ -177,3 +178,38 @@ class InsideATransaction(TestCase):
     async def test_also_if_it_is_async(self):
         with self.assertRaisesRegex(RuntimeError, "TransactionTestCase"):
             await apply(on_result, make_event())
+
+
+class Outbox(TransactionTestCase):
+    """Both tests use the same key with other content, so each must find the outbox empty."""
+
+    def test_a_task_belongs_to_the_atomic_block(self):
+        with self.assertRaises(transaction.TransactionManagementError):
+            outbox.submit("charge", {}, key="order-1")
+        with transaction.atomic():
+            for _ in range(2):
+                outbox.submit("charge", VALUES["name"], key="order-1", priority=3)
+            with suppress(KeyError), transaction.atomic():
+                outbox.submit("charge", {}, key="order-2")
+                raise KeyError
+        with self.assertRaisesMessage(IntegrityError, "other content"), transaction.atomic():
+            outbox.submit("charge", {}, key="order-1")
+        assert [(one.key, one.payload, one.task.priority) for one in submitted_sync()] == [
+            ("order-1", VALUES["name"], 3)
+        ]
+
+    def test_a_handler_chains_a_task_for_the_queue_of_its_event(self):
+        def failing(_):
+            outbox.submit("ship", 1, key="order-2")
+            raise KeyError
+
+        with self.assertRaises(KeyError):
+            run(failing)
+        run(lambda _: outbox.submit("ship", 1, key="order-1"))
+        assert [(one.key, one.task.queue_id) for one in submitted_sync()] == [("order-1", make_event().queue_id)]
+
+
+class OutboxOfAView(TestCase):
+    def test_the_task_is_seen_before_its_commit(self):
+        outbox.submit("charge", [], key="order-1")
+        assert [one.handler for one in submitted_sync()] == ["charge"]

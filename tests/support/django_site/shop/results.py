@@ -1,5 +1,7 @@
 from django.db.models import F
 
+from receiver.django import outbox
+from tests.support.chaos.orders import second_tasks
 from tests.support.django_site.shop.models import Booking, Order
 
 
@@ -9,6 +11,8 @@ def on_result(_transaction, event):
     order.results += 1
     order.save()
     Booking.objects.create(event_id=event.event_id, task=order)
+    for task in second_tasks(event):
+        outbox.submit(**task)
 
 
 async def on_async_result(_transaction, event):

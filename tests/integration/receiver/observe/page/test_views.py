@@ -35,6 +35,7 @@ from receiver.observe.monitor import Monitor
 from receiver.observe.page.facts import EVENTS
 from receiver.observe.page.views import page as serve
 from receiver.observe.tally import PERIOD_S, Tally
+from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
@@ -105,6 +106,7 @@ class Scene:
                 loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
                 tally=self.tally,
                 mistakes=Mistakes(),
+                relay=Relay(client, lanes, None, asyncio.Event()),
                 draining=asyncio.Event(),
             )
             stack.push_async_callback(monitor.close)

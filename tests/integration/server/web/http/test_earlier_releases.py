@@ -6,9 +6,10 @@ import json
 import httpx
 import msgspec
 
+from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import CreateSubscription, EventType, SubmitTask
 from orbit.protocol.json.values import new_id
-from orbit.server.decide import submission, subscription
+from orbit.server.decide import subscription
 from tests.support.database import admin
 
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json import strict
 from orbit.protocol.limits import Limits
-from orbit.server.decide import submission
 
 QUEUE = "a" * 32
 

@@ -1,0 +1,130 @@
+"""`receiver outbox`: look at the tasks that are not submitted, and retry or discard them."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from orbit.mysql.lane import Lane
+from orbit.protocol.json.values import format_time
+from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
+from orbit.terminal.examples import examples
+from orbit.terminal.lines import printable, word
+from orbit.terminal.printer import Printer, json_option
+from receiver.commands.run import FAILURE, fail, say, with_settings
+from receiver.outbox.outcome import State
+from receiver.outbox.rows import Outbox
+from receiver.settings import load
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+    from orbit.terminal.lines import Members
+    from receiver.outbox.rows import Entry
+    from receiver.settings import Settings
+
+_OPEN: Final = (State.REFUSED, State.WAITING)
+_keys: Final = click.argument("keys", metavar="KEY...", nargs=-1)
+_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks.")
+
+
+@click.group()
+def outbox() -> None:
+    """Look at tasks that are not submitted yet.
+
+    Your application commits tasks into the outbox, and a running receiver submits them to Orbit. A task that cannot be
+    submitted as it is becomes `refused`, and stays until you retry or discard it.
+    """
+    configure_logging("WARNING")
+
+
+@outbox.command("list")
+@click.option("--all", "everything", is_flag=True, help="Also list tasks that were submitted or discarded.")
+@json_option
+@with_settings(load)
+async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
+    """List refused and waiting tasks, with the reasons."""
+    out = Printer(as_json, ("key", "state", "reason"))
+    async with _opened(settings) as rows:
+        with out.table(nothing="no tasks wait in the outbox"):
+            async for page in rows.pages(*(State if everything else _OPEN)):
+                for entry in page:
+                    out.members(members_of(entry))
+
+
+@outbox.command(epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"))
+@_keys
+@_all
+@with_settings(load)
+async def retry(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
+    """Let refused tasks wait again.
+
+    A running receiver then submits them. A task that was refused because it names no queue gets the queue of this
+    command's credentials.
+    """
+    async with _opened(settings) as rows:
+        await _decide(rows, rows.retry, "retried", keys, everything=everything)
+
+
+@outbox.command(epilog=examples("receiver outbox discard order-17"))
+@_keys
+@_all
+@with_settings(load)
+async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
+    """Give up tasks that are not submitted.
+
+    Their keys become free in the outbox, so that your application can write corrected tasks.
+    """
+    async with _opened(settings) as rows:
+        if any(one.state == State.WAITING for one in await rows.keyed(*keys)):
+            say("a waiting task may already have reached Orbit; to find out, run: orbit task show --key KEY")
+        await _decide(rows, rows.discard, "discarded", keys, everything=everything)
+
+
+@outbox.command()
+@with_settings(load)
+async def resubmit(settings: Settings) -> None:
+    """Submit again all tasks that have no stored result.
+
+    Run this after a restore of Orbit's database, which may have lost some. Orbit recognises those that it still has.
+    """
+    async with _opened(settings) as rows:
+        write_lines(f"resubmitted={await rows.resubmit()}")
+
+
+def members_of(entry: Entry) -> Members:
+    """Return what is printed of a row."""
+    values = entry._asdict() | {"created_at": format_time(entry.created_at), "due_at": None}
+    return {name: word(value) for name, value in values.items() if value}
+
+
+@asynccontextmanager
+async def _opened(settings: Settings) -> AsyncIterator[Outbox]:
+    async with Lane(settings.dsn, name="receiver-outbox") as lane:
+        rows = Outbox(lane, settings.credentials.queue_id)
+        if not await rows.readable():
+            fail("the table receiver_outbox is missing, or the account may not read it; run: receiver migrate", FAILURE)
+        yield rows
+
+
+async def _decide(
+    rows: Outbox,
+    change: Callable[[Sequence[Entry]], Awaitable[int]],
+    done: str,
+    keys: Sequence[str],
+    *,
+    everything: bool,
+) -> None:
+    if bool(keys) == everything:
+        raise click.UsageError("give either KEY or --all")
+    named = [one for one in await rows.keyed(*keys) if one.state in _OPEN]
+    count = await change(named)
+    if everything:
+        async for page in rows.pages(State.REFUSED, before=await rows.now()):  # they can be refused again meanwhile
+            count += await change(page)
+    write_lines(f"{done}={count}")
+    if unknown := sorted(set(keys) - {one.key for one in named}):
+        fail(f"no refused or waiting task has the key {printable(', '.join(unknown))}", FAILURE)

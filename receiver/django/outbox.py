@@ -1,0 +1,49 @@
+"""Submit a task if, and only if, Django's transaction commits."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Unpack
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DatabaseError, connections
+from django.db.transaction import TransactionManagementError
+
+from orbit.mysql.statement import compile_statement
+from receiver.django.config import ALIAS_SETTING, alias
+from receiver.inbox.schema import outbox_advice
+from receiver.outbox.activity import note_write
+from receiver.outbox.request import QUEUE_VARIABLE, row_of
+from receiver.outbox.statement import INSERT
+
+if TYPE_CHECKING:
+    from receiver.outbox.request import Options
+
+__all__ = ["submit"]
+
+_INSERT: Final = compile_statement(INSERT)
+
+
+def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> None:
+    """Write a task into the outbox, inside `atomic` or a handler. The arguments are those of `receiver.outbox.task`.
+
+    Raises InvalidRequest for a wrong argument, IntegrityError if the key has another task, and
+    TransactionManagementError outside of a transaction, where a crash could separate the task from your rows.
+    """
+    row = row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
+    connection = connections[alias()]
+    if connection.vendor != "mysql":
+        raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
+    if not connection.in_atomic_block and connection.get_autocommit():
+        raise TransactionManagementError(
+            f"outbox.submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows"
+        )
+    values = {**_INSERT.constants, **row}
+    try:
+        with connection.cursor() as cursor:
+            cursor.execute(_INSERT.text, [values[name] for name in _INSERT.names])
+    except DatabaseError as error:
+        if advice := outbox_advice(error):
+            error.args = (error.args[0], f"{advice} ({error.args[1]})")
+        raise
+    note_write()

@@ -1,0 +1,41 @@
+"""The receiver's tables in Django's migrations and tests."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from django.core import mail
+from django.db import connections
+
+from orbit.mysql.connection.session import for_server
+from receiver.django.config import alias, is_test_database
+from receiver.inbox.schema import ddl, receiver_outbox
+from receiver.setup.migrate import STEPS
+
+
+def create_tables(version: int, _apps: Any, editor: Any) -> None:
+    """Create the tables of a version, except those that `receiver init` or `receiver migrate` has already made.
+
+    MySQL commits each table by itself, so after an interruption this goes on with the next one.
+    """
+    connection = editor.connection
+    # The receiver refuses to start on another kind of database, but a project may test the rest of itself with SQLite.
+    if connection.alias != alias() or connection.vendor != "mysql":
+        return
+    present = connection.introspection.table_names()
+    for sql in (*ddl(), *(step.statement.sql().decode() for step in STEPS if step.version <= version)):
+        table = re.match(r"CREATE TABLE (?:IF NOT EXISTS )?`?(\w+)", sql)
+        assert table is not None
+        if table[1] not in present:
+            editor.execute(for_server(sql, connection.mysql_server_info), params=None)
+
+
+def empty_test_outbox(using: str, **_: object) -> None:
+    """Django only empties the tables of models between tests, but the next test may use the same keys again."""
+    connection = connections[using]
+    testing = hasattr(mail, "outbox")  # only Django's test environment sets it
+    if testing and using == alias() and connection.vendor == "mysql" and is_test_database(connection.settings_dict):
+        with connection.cursor() as cursor:
+            if receiver_outbox.name in connection.introspection.table_names(cursor):
+                cursor.execute("DELETE FROM receiver_outbox")

@@ -1,0 +1,14 @@
+"""The outbox: a task is submitted if, and only if, the application's transaction commits.
+
+    session.add(order)
+    session.execute(outbox.task("shop.charge", {"cents": 1999}, key="order-17"))
+
+request, statement    the row of a task, and the INSERT that the application runs
+relay                 submits the committed rows; it runs in every receiver
+outcome, activity     what becomes of a row after a try, and when the relay looks for new ones
+claims, rows          the SQL of the relay, and that of commands and pages
+"""
+
+from receiver.outbox.statement import task
+
+__all__ = ["task"]

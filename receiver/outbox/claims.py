@@ -1,0 +1,112 @@
+"""The relay's transactions. A claim moves the due time of some rows and commits, so no lock lasts while Orbit is asked.
+
+Nothing here waits for a lock of the application, and nothing remembers a position: a row that commits late is as due
+as any other. If a claim or its outcome is lost, the rows become due again, and Orbit recognises their keys.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.limits import Limits
+from receiver.inbox.access import sql
+from receiver.outbox.outcome import State
+from receiver.outbox.request import NO_QUEUE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import datetime
+
+    from orbit.mysql.transaction import Asked, Transaction
+    from receiver.outbox.outcome import Outcome
+
+LEASE_S: Final = 15
+"""Other relays leave claimed rows alone for so long. A request to Orbit ends sooner."""
+BATCH_BYTES: Final = Limits().request_body_bytes
+_SMALL_BYTES: Final = 1024
+"""Larger requests are only read once it is known that they fit into the batch."""
+
+_DUE: Final = (
+    "FROM receiver_outbox FORCE INDEX (by_state)"
+    " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6) ORDER BY due_at"
+)
+_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
+_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+
+FIRST_DUE: Final = sql(
+    f"""SELECT (SELECT due_at {_DUE.format("$queue_id")} LIMIT 1), (SELECT due_at {_DUE.format("''")} LIMIT 1)"""
+)
+LOCK_DUE: Final = sql(
+    f"SELECT operation_key, request_sha256, IF(request_bytes <= {_SMALL_BYTES}, request, NULL), request_bytes, trace,"
+    " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL)"
+    f" {_DUE.format('$queue_id')} LIMIT $most FOR UPDATE SKIP LOCKED"
+)
+REQUESTS: Final = sql(f"SELECT operation_key, request FROM {_BY_KEY} {_THESE}")
+POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = UTC_TIMESTAMP(6) + INTERVAL $seconds SECOND {_THESE}")
+LOCK_THESE: Final = sql(f"SELECT operation_key, request_sha256, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
+MARK_SUBMITTED: Final = sql(
+    f"UPDATE {_BY_KEY} SET state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
+    f" due_at = UTC_TIMESTAMP(6) {_THESE}"
+)
+MARK_FAILED: Final = sql(f"UPDATE {_BY_KEY} SET state = $state, reason = $reason, due_at = UTC_TIMESTAMP(6) {_THESE}")
+
+
+class Claimed(NamedTuple):
+    """A row that is to be submitted. `old_since` is its time, but only if that is beyond Orbit's shortest retention."""
+
+    key: str
+    sha256: str
+    request: str
+    size: int
+    trace: str | None
+    old_since: datetime | None
+
+
+async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
+    """Return which of this queue and NO_QUEUE have due rows, first the one that has waited longer."""
+    (times,) = await transaction.fetch(FIRST_DUE, {"queue_id": queue_id})
+    return [name for _, name in sorted(one for one in zip(times, (queue_id, NO_QUEUE), strict=True) if one[0])]
+
+
+async def claim(transaction: Transaction, queue_id: str, most: int) -> list[Claimed]:
+    """Claim the rows that have been due longest, as many as fit into one request."""
+    rows: list[Claimed] = []
+    size = 0
+    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, {"queue_id": queue_id, "most": most})):
+        if (size := size + row.size) > BATCH_BYTES and rows:
+            break
+        rows.append(row)
+    if large := [row.key for row in rows if row.size > _SMALL_BYTES]:
+        texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
+        rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
+    if rows:
+        await transaction.execute(
+            POSTPONE, {"queue_id": queue_id, "keys": [one.key for one in rows], "seconds": LEASE_S}
+        )
+    return rows
+
+
+async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, Outcome]) -> None:
+    """Record the outcomes. A row that the application has locked meanwhile is left for a later try."""
+    tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
+    submitted: dict[str, str | None] = {}
+    failed: dict[Outcome, list[str]] = defaultdict(list)
+    for key, sha256, state in await transaction.fetch(
+        LOCK_THESE, {"queue_id": queue_id, "keys": [k for k, _ in tried]}
+    ):
+        if (outcome := tried.get((key, sha256))) is None:
+            continue  # it was discarded, and another task has taken its key
+        if outcome.state is State.SUBMITTED:  # also after a discard, which has come too late
+            submitted[key] = outcome.task_id
+        elif state == State.WAITING:
+            failed[outcome].append(key)
+    writes: list[Asked] = [
+        (MARK_FAILED, {"queue_id": queue_id, "keys": keys, "state": outcome.state.value, "reason": outcome.reason})
+        for outcome, keys in failed.items()
+    ]
+    if submitted:
+        writes.append((MARK_SUBMITTED, {"queue_id": queue_id, "keys": [*submitted], "task_ids": [*submitted.values()]}))
+    for write in writes:
+        await transaction.execute(*write)

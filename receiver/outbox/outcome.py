@@ -1,0 +1,61 @@
+"""What becomes of a row of the outbox after a try. No I/O."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
+
+if TYPE_CHECKING:
+    from orbit.sdk.http.tasks import SubmitResult
+
+REASON_LENGTH: Final = 500
+
+
+class State(StrEnum):
+    """The column `state`. A refused row is set aside until a person retries or discards it."""
+
+    WAITING = "waiting"
+    SUBMITTED = "submitted"
+    REFUSED = "refused"
+    DISCARDED = "discarded"
+
+
+class Outcome(NamedTuple):
+    """The next state of a row, with the id of its task, or with the reason why it has none."""
+
+    state: State
+    reason: str | None = None
+    task_id: str | None = None
+
+
+DAMAGED: Final = Outcome(State.REFUSED, "somebody has changed the column request, so it cannot be read")
+AMBIGUOUS: Final = Outcome(
+    State.REFUSED,
+    "it names no queue, but receivers of several queues use this database. Retry it with the credentials of its queue,"
+    " and give further tasks a queue_id or set ORBIT_QUEUE_ID",
+)
+FORGOTTEN: Final = Outcome(
+    State.REFUSED,
+    "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
+    " already have run, and Orbit would not recognise the key",
+)
+
+_OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
+
+
+def outcome_of(result: SubmitResult, *, alone: bool) -> Outcome:
+    """Only a refusal of the task itself sets it aside. After any other error, such as of the credential, it waits.
+
+    `alone` says that the request had no other task. Only then is a proxy's limit for its size the fault of this one.
+    """
+    if not isinstance(result, OrbitError):
+        return Outcome(State.SUBMITTED, task_id=result.task.task_id)
+    if not isinstance(result, HTTPError):
+        return Outcome(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
+    for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+    # Without the request's id, so that rows with the same reason can be changed with one statement.
+    reason = f"{result.code}: {result.message}" if result.code else str(result)
+    return Outcome(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])

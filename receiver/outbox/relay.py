@@ -1,0 +1,169 @@
+"""The relay: claim committed rows of the outbox, submit them to Orbit, and record the answers."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from datetime import UTC
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.protocol.backoff import reconnect_delay
+from orbit.protocol.http.batch import SUBMIT_MAX
+from orbit.protocol.json.values import parse_time
+from orbit.protocol.trace import TraceContext
+from orbit.runtime.logs import get_logger
+from orbit.sdk import OrbitError
+from receiver.inbox.access import again, if_migrated
+from receiver.outbox import claims
+from receiver.outbox.activity import Activity
+from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, State, outcome_of
+from receiver.outbox.request import NO_QUEUE, task_in
+from receiver.outbox.rows import Outbox
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import Never
+
+    from orbit.mysql.pool import LanePool
+    from orbit.sdk import OrbitClient
+    from orbit.sdk.http.tasks import Keyed
+    from receiver.outbox.claims import Claimed
+    from receiver.outbox.outcome import Outcome
+
+BATCHES: Final = 2
+"""While Orbit works on one batch, the database works on the other."""
+CALL_S: Final = 5.0
+ABSENT_S: Final = 5.0
+"""Without the table, or the privilege to read it, the relay looks this often whether that has changed."""
+FINISH_S: Final = 1.0
+
+_log: Final = get_logger(__name__)
+
+
+class Relay:
+    """Submits the tasks of the client's queue. Any number of relays can share a table.
+
+    `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
+    """
+
+    def __init__(
+        self,
+        client: OrbitClient,
+        lanes: LanePool,
+        removed_until: Callable[[], Awaitable[str | None]],
+        draining: asyncio.Event,
+    ) -> None:
+        self._client = client
+        self._lanes = lanes
+        self._removed_until = removed_until
+        self._draining = draining
+        self._queue_id = client.credentials.queue_id
+        self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
+        self._activity = Activity()
+        self._sending: set[asyncio.Task[None]] = set()
+        self._most = SUBMIT_MAX
+        self._failures = 0
+        self._reason: str | None = None
+        self.submitted = 0
+
+    async def run(self) -> Never:
+        """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
+        with self._activity.listening():
+            try:
+                while True:
+                    await self._step()
+            finally:
+                for task in self._sending:
+                    task.cancel()
+                await asyncio.gather(*self._sending, return_exceptions=True)
+
+    async def finish(self) -> None:
+        """Give the batches that are under way a moment, so that the next instance need not wait. Safe to cancel."""
+        if self._sending:
+            await asyncio.wait(self._sending, timeout=FINISH_S)
+
+    async def _step(self) -> None:
+        # While Orbit fails, one batch at a time finds out when that is over.
+        if len(self._sending) >= (1 if self._failures else BATCHES):
+            await asyncio.wait(self._sending, return_when=asyncio.FIRST_COMPLETED)
+        for task in [one for one in self._sending if one.done()]:
+            self._sending.remove(task)
+            task.result()
+        if self._failures:
+            await asyncio.sleep(reconnect_delay(self._failures, random.random()))  # noqa: S311 - spreads retries
+        try:
+            if self._draining.is_set() or not await self._claim():
+                await self._activity.pause()
+        except (NotCommitted, CommitUnconfirmed) as error:
+            # The receiver reports an outage of its database itself.
+            if isinstance(error, NotCommitted) and not error.kind.passes:
+                self._report(f"the table receiver_outbox cannot be used: {error}")
+                await asyncio.sleep(ABSENT_S)
+            await asyncio.sleep(random.random())  # noqa: S311
+
+    async def _claim(self) -> bool:
+        """Begin to send a batch, if any rows are due. Return whether they were."""
+        look = partial(claims.due_queues, queue_id=self._queue_id)
+        queues = await if_migrated(self._lanes.read(look, budget_s=CALL_S))
+        if queues is None:
+            await asyncio.sleep(ABSENT_S)
+        for queue_id in queues or ():
+            ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
+            claim = partial(claims.claim, queue_id=queue_id, most=self._most)
+            if rows := await self._lanes.run(claim, budget_s=CALL_S):
+                self._activity.note()
+                self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
+                return True
+        return False
+
+    async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
+        outcomes = dict.fromkeys(rows, AMBIGUOUS) if ambiguous else await self._submit(rows)
+        self._learn(outcomes)
+        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes)
+        try:
+            await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
+        except (NotCommitted, CommitUnconfirmed) as error:
+            _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
+
+    async def _submit(self, rows: list[Claimed]) -> dict[Claimed, Outcome]:
+        try:
+            until = await self._removed_until() if any(row.old_since for row in rows) else None
+        except OrbitError as error:
+            return dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
+        outcomes: dict[Claimed, Outcome] = {}
+        tasks: dict[Claimed, Keyed] = {}
+        for row in rows:
+            if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
+                outcomes[row] = FORGOTTEN
+                continue
+            try:
+                tasks[row] = row.key, task_in(row.request, self._queue_id), TraceContext.of_text(row.trace)
+            except msgspec.MsgspecError:
+                outcomes[row] = DAMAGED
+        results = await self._client.submit_many(tasks.values())
+        return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}
+
+    def _learn(self, outcomes: dict[Claimed, Outcome]) -> None:
+        """Log the outcomes. A proxy can refuse a whole request for one task, so failures make batches smaller."""
+        counts = Counter(one.state for one in outcomes.values())
+        self.submitted += counts[State.SUBMITTED]
+        if counts[State.WAITING] == len(outcomes):
+            self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
+        else:
+            self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
+        if counts[State.SUBMITTED]:
+            _log.info("tasks submitted", count=counts[State.SUBMITTED])
+        for row, outcome in outcomes.items() if counts[State.REFUSED] else ():
+            if outcome.state is State.REFUSED:
+                _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")
+        self._report(next((one.reason for one in outcomes.values() if one.state is State.WAITING), None))
+
+    def _report(self, reason: str | None) -> None:
+        if reason not in {None, self._reason}:
+            _log.warning("tasks wait in the outbox", reason=reason)
+        self._reason = reason

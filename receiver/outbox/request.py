@@ -1,0 +1,111 @@
+"""Turn the arguments of a task into its row in the outbox, with the checks that Orbit would make, and back."""
+
+from __future__ import annotations
+
+import os
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, TypedDict
+
+import msgspec
+
+from orbit import tracing
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.http import submission
+from orbit.protocol.http.convert import convert
+from orbit.protocol.http.tasks import SubmitTask
+from orbit.protocol.json import strict
+from orbit.protocol.json.typed import typed_id
+from orbit.protocol.json.values import parse_key
+from orbit.sdk import InvalidRequest, Limits, OrbitClient
+from orbit.sdk.submission import task_of
+from receiver.handler.transaction import CURRENT
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
+NO_QUEUE: Final = ""
+"""The queue of a row that names none. It goes to the only queue that has a receiver in the database."""
+
+_LIMITS: Final = Limits()
+_ANY_QUEUE: Final = "0" * 32
+_DEFAULTS: Final = MappingProxyType(
+    {name: one for name, one in (OrbitClient.submit.__kwdefaults__ or {}).items() if name not in {"key", "patience_s"}}
+)
+_decode: Final = msgspec.json.Decoder(SubmitTask).decode
+
+
+class Options(TypedDict, total=False):
+    """The options of `OrbitClient.submit`, with the same defaults, and the queue."""
+
+    queue_id: str | None
+    labels: dict[str, str] | None
+    version: str
+    payload_version: str
+    max_attempts: int
+    idempotent: bool
+    priority: int
+    concurrency_key: str | None
+    timeout_s: float
+    attempt_timeout_s: float
+    delay_s: float
+    not_before: datetime | None
+
+
+def row_of(
+    handler: str, payload: object, key: str, options: Options, *, configured_queue: str | None = None
+) -> dict[str, Any]:
+    """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
+    given: dict[str, Any] = {**_DEFAULTS, **options}
+    queue_id = given.pop("queue_id", None)
+    if unknown := given.keys() - _DEFAULTS.keys():
+        raise TypeError(f"a task in the outbox has no option {min(unknown)!r}")
+    try:
+        parse_key(key, "key")
+        queue_id = _queue(queue_id, configured_queue)
+        text = _written(task_of(_ANY_QUEUE, handler, payload, **given))
+        document: Any = strict.parse(text, max_bytes=_LIMITS.request_body_bytes)
+        request = convert(text, SubmitTask)
+        submission.check(request, document["payload"], _LIMITS)
+        if refusal := submission.refusal_if_new(request):
+            raise refusal
+    except InvalidJSON as error:
+        raise InvalidRequest(f"payload: {error.reason}") from None
+    except InvalidValue as error:
+        raise InvalidRequest(str(error)) from None
+    text = b"{" + text.removeprefix(_opening(_ANY_QUEUE).encode())
+    trace = tracing.current()
+    return {
+        "operation_key": key,
+        "queue_id": queue_id,
+        "handler": request.handler,
+        # As hexadecimal digits, no character set of the application's connection can change it.
+        "request_hex": text.hex(),
+        "request_bytes": len(text),
+        "request_sha256": submission.digest(request, document["payload"]),
+        "trace": None if trace is None else trace.text,
+    }
+
+
+def task_in(request: str, queue_id: str) -> SubmitTask:
+    """Read the column `request`. Raises msgspec.MsgspecError if somebody has damaged it."""
+    return _decode(_opening(queue_id or _ANY_QUEUE) + request[1:])
+
+
+def _written(task: SubmitTask) -> bytes:
+    """A value that has no JSON is written as null, for which the check of the members then names the place."""
+    return msgspec.json.encode(task, enc_hook=lambda _: None)
+
+
+def _opening(queue_id: str) -> str:
+    return f'{{"queue_id":"{queue_id}",'
+
+
+def _queue(given: str | None, configured: str | None) -> str:
+    if given is not None:
+        return typed_id(str(given), "queue_id")
+    if (call := CURRENT.get()) is not None:
+        return call.event.queue_id
+    if configured := os.environ.get(QUEUE_VARIABLE) or configured:
+        return typed_id(str(configured), QUEUE_VARIABLE)
+    return NO_QUEUE

@@ -1,0 +1,183 @@
+"""The outbox for people: what waits and why, and their decisions about it."""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit.mysql.transaction import Transaction
+from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.inbox.event_sql import NOW
+from receiver.inbox.statements import SELECT_SCOPES
+from receiver.outbox.outcome import State
+from receiver.outbox.request import NO_QUEUE
+from receiver.setup.binding import DATABASE_ID
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter, Statement
+
+CALL_S: Final = 10.0
+MOST: Final = 1000
+"""Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
+
+_ENTRY: Final = "operation_key, state, handler, created_at, task_id, reason, queue_id, due_at"
+_BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
+_CHANGE: Final = "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
+_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
+_OPEN: Final = "state IN ('waiting', 'refused')"
+
+RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
+"""The queues of all receivers that have ever started on this database. The table has a few rows for each."""
+GROUPS: Final = sql(f"SELECT DISTINCT state, queue_id FROM receiver_outbox LIMIT {MOST}")
+COUNT: Final = sql(
+    "SELECT COUNT(*), TIMESTAMPDIFF(MICROSECOND, MIN(created_at), UTC_TIMESTAMP(6)), MAX(reason) FROM"
+    f" ((SELECT operation_key, created_at, reason FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
+    f" (SELECT operation_key, created_at, reason FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
+)
+"""A row that has failed goes to the end of the line, so the last one is read too."""
+PAGE: Final = sql(
+    f"SELECT {_ENTRY} FROM {_BY_STATE} AND (due_at > $at OR due_at = $at AND operation_key > $after)"
+    f" AND due_at < $before ORDER BY due_at, operation_key LIMIT {MOST}"
+)
+KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
+RETRY: Final = sql(
+    f"{_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
+    f" reason = NULL, queue_id = IF(queue_id = '', $target, queue_id) {_THESE} AND {_OPEN}"
+)
+"""With its new time, a refused row is not refused again for its age: the person has decided that."""
+DISCARD: Final = sql(f"{_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
+RESUBMIT: Final = sql(f"{_CHANGE}, state = 'waiting' {_THESE} AND state = 'submitted'")
+ANSWERED: Final = sql(
+    "SELECT task_id FROM receiver_task_views"
+    " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
+)
+REMOVE: Final = sql(f"DELETE FROM receiver_outbox {_THESE} AND state IN ('submitted', 'discarded')")
+
+
+class Entry(NamedTuple):
+    """A row without its request."""
+
+    key: str
+    state: str
+    handler: str
+    created_at: datetime
+    task_id: str | None
+    reason: str | None
+    queue_id: str
+    due_at: datetime
+
+
+class Summary(NamedTuple):
+    """`behind_s` is the age of the oldest waiting row, and `reason` why one of the waiting rows was not submitted.
+
+    `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
+    """
+
+    waiting: int = 0
+    refused: int = 0
+    behind_s: float = 0.0
+    reason: str | None = None
+    unserved: tuple[str, ...] = ()
+
+
+class Outbox:
+    """The rows of one queue, and those that no other receiver would show: without a queue, or with an unknown one.
+
+    The methods raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
+    """
+
+    def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_S) -> None:
+        self._lane = lane
+        self._queue_id = queue_id
+        self._rows = Rows(lane, {}, budget_s)
+
+    async def readable(self) -> bool:
+        """Return whether the table exists and the account may read it."""
+        return await if_migrated(self._rows.fetch(KEYED, keys=[""])) is not None
+
+    async def now(self) -> datetime:
+        """Return the time by the database's clock."""
+        found: datetime = (await self._rows.fetch(NOW))[0][0]
+        return found
+
+    async def other_queues(self) -> set[str]:
+        """Return the other queues that have a receiver in this database."""
+        return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
+
+    async def summary(self) -> Summary | None:
+        """Return what is not submitted, or None if nobody uses the outbox."""
+        if not (groups := await self._groups()):
+            return None
+        found = Summary()
+        for state, queue_id in groups:
+            if state not in {State.WAITING, State.REFUSED}:
+                continue
+            ((count, age_us, reason),) = await self._rows.fetch(COUNT, state=state, queue_id=queue_id)
+            if state == State.REFUSED:
+                found = found._replace(refused=found.refused + min(count, MOST))
+            elif count:
+                found = found._replace(
+                    waiting=found.waiting + min(count, MOST),
+                    behind_s=max(found.behind_s, age_us / 1e6),
+                    reason=found.reason or reason,
+                    unserved=found.unserved + (() if queue_id in {NO_QUEUE, self._queue_id} else (queue_id,)),
+                )
+        return found
+
+    async def keyed(self, *keys: str) -> list[Entry]:
+        """Return the rows with these keys."""
+        rows = [Entry(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
+        others = await self.other_queues() if rows else set()
+        return [row for row in rows if row.queue_id not in others]
+
+    async def pages(self, *states: State, before: datetime | None = None) -> AsyncIterator[list[Entry]]:
+        """Return the rows in these states, queue by queue, in the order of `due_at`, and only those `before` a time."""
+        for state, queue_id in await self._groups():
+            place: dict[str, Any] = {"at": datetime.min, "after": "", "before": before or datetime.max}  # noqa: DTZ901
+            while state in states and (rows := await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)):
+                yield (page := [Entry(*row) for row in rows])
+                place |= {"at": page[-1].due_at, "after": page[-1].key}
+
+    async def retry(self, entries: Sequence[Entry]) -> int:
+        """Make rows due. One without a queue gets this one, if it would be ambiguous again. Return their number."""
+        return await self._change(RETRY, entries, target=self._queue_id if await self.other_queues() else NO_QUEUE)
+
+    async def discard(self, entries: Sequence[Entry]) -> int:
+        """Give up rows that are not submitted. Return their number."""
+        return await self._change(DISCARD, entries)
+
+    async def resubmit(self) -> int:
+        """Let all submitted rows wait again whose tasks have no stored result under any name. Return their number."""
+        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
+        count = 0
+        async for page in self.pages(
+            State.SUBMITTED, before=await self.now()
+        ):  # the relay submits them again meanwhile
+            ids = [one.task_id for one in page]
+            found = await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
+            answered = {task_id for (task_id,) in found}
+            count += await self._change(RESUBMIT, [one for one in page if one.task_id not in answered])
+        return count
+
+    async def remove(self, entries: Sequence[Entry]) -> int:
+        """Delete rows that were submitted or discarded. Return their number."""
+        return await self._change(REMOVE, entries)
+
+    async def _groups(self) -> list[tuple[str, str]]:
+        groups = await if_migrated(self._rows.fetch(GROUPS)) or []
+        others = await self.other_queues() if groups else set()
+        return [(state, queue_id) for state, queue_id in groups if queue_id not in others]
+
+    async def _change(self, statement: Statement, entries: Sequence[Entry], **more: Parameter) -> int:
+        count = 0
+        for queue_id in {one.queue_id for one in entries}:
+            values = {"queue_id": queue_id, "keys": [one.key for one in entries if one.queue_id == queue_id], **more}
+            work = partial(Transaction.execute, statement=statement, parameters=values)
+            count += (await self._lane.run(work, budget_s=CALL_S)).rowcount
+        return count

@@ -1,0 +1,95 @@
+"""What a person does about the outbox: refused tasks, pruning, and the restore of either side."""
+
+from orbit.sdk import OrbitClient
+from tests.support.database.admin import sql
+from tests.support.processes.waiting import eventually
+
+
+async def test_a_refused_task_is_reported_until_it_is_retried_or_discarded(application, ran, api):
+    async with OrbitClient.from_environment(application.variables) as client:
+        await client.submit("charge", "another", key="taken")
+    await application.commit("taken", "damaged", "good")
+    await application.sql("UPDATE receiver_outbox SET request = REVERSE(request) WHERE operation_key = 'damaged'")
+
+    async def run(*lines):
+        return await ran(*lines, variables=application.variables)
+
+    async with application.receiver():
+        found = await application.until(taken="refused", damaged="refused", good="submitted")
+        status, listed, shown = await run("status --json", "outbox list --json", "show task --key taken --json")
+        assert (status.code, status.objects[0]["outbox_refused"]) == (1, 2)
+        assert {one["key"]: one["state"] for one in listed.objects} == {"taken": "refused", "damaged": "refused"}
+        assert "IDEMPOTENCY_CONFLICT" in shown.objects[0]["reason"]
+
+        await application.sql("UPDATE receiver_outbox SET request = REVERSE(request) WHERE operation_key = 'damaged'")
+        answers = await run("outbox retry", "outbox discard good", "outbox retry --all")
+        assert [(one.code, one.out) for one in answers] == [(2, ""), (1, "discarded=0\n"), (0, "retried=2\n")]
+        await application.until(taken="refused", damaged="submitted")
+        assert [one.code for one in await run("outbox discard taken", "status")] == [0, 0]
+
+        await application.commit("taken", payload="another")
+        await api.cancel(found["good"]["task_id"])
+        await application.all_submitted()
+        await eventually(lambda: application.sql("SELECT 1 FROM receiver_task_views"))
+    (shown,) = await run("show task --key good --json")
+    assert (shown.code, shown.objects[0]["state"]) == (0, "CANCELLED")
+    assert await application.tasks() == ["damaged", "good", "taken"]
+
+
+async def test_rows_that_nobody_submits_become_a_problem(application, ran):
+    await application.commit("one")
+    (fresh,) = await ran("status", variables=application.variables)
+    await application.sql("UPDATE receiver_outbox SET created_at = created_at - INTERVAL 2 MINUTE")
+    (old,) = await ran("status", variables=application.variables)
+    assert (fresh.code, old.code) == (0, 1)
+
+
+async def test_prune_only_removes_old_rows_that_are_done(application, ran, receiver):
+    states = ("waiting", "refused", "submitted", "discarded")
+    await application.commit(*states)
+    await application.sql("UPDATE receiver_outbox SET state = operation_key, due_at = '2020-01-01'")
+    await application.commit("recent")
+    await application.sql("UPDATE receiver_outbox SET state = 'submitted' WHERE operation_key = 'recent'")
+    prune = "prune --older-than 30d"
+    dry, denied = await ran(f"{prune} --dry-run", prune, variables=application.variables)
+    assert (dry.out.split()[-1], denied.code, len(await application.rows())) == ("would_remove_outbox_rows=2", 0, 5)
+    assert any("DELETE" in line for line in denied.said)
+    deleting = {"ORBIT_RECEIVER_PRUNE_DSN": receiver.dsns.admin.render()}
+    (done,) = await ran(prune, variables=application.variables | deleting)
+    assert done.out.split()[-1] == "removed_outbox_rows=2"
+    assert (await application.rows()).keys() == {"waiting", "refused", "recent"}
+
+
+async def forget(application, *keys):
+    """Let Orbit lose these tasks."""
+    for table in ("operations", "tasks"):
+        await sql(application.platform, f"DELETE FROM {table} WHERE operation_key IN %s", keys)
+
+
+async def test_a_restored_row_is_not_submitted_unasked_if_orbit_may_have_forgotten_it(application, ran):
+    await application.commit("removed", "kept")
+    async with application.receiver():
+        await application.all_submitted()
+        await forget(application, "removed")
+        removal = "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP() - INTERVAL 7 DAY)"
+        await sql(application.platform, removal, application.queue_id)
+        await application.sql(
+            "UPDATE receiver_outbox SET state = 'waiting', task_id = NULL,"
+            " created_at = created_at - INTERVAL IF(operation_key = 'kept', 6, 8) DAY"
+        )
+        await application.until(removed="refused", kept="submitted")
+        assert await application.tasks() == ["kept"]
+        await ran("outbox retry removed", variables=application.variables)
+        await application.all_submitted()
+    assert await application.tasks() == ["kept", "removed"]
+
+
+async def test_after_a_restore_of_orbit_only_tasks_without_a_result_come_back(application, ran, api):
+    await application.commit("answered", "lost", "known")
+    async with application.receiver():
+        await api.cancel((await application.until(answered="submitted"))["answered"]["task_id"])
+        await eventually(lambda: application.sql("SELECT 1 FROM receiver_task_views"))
+        await forget(application, "answered", "lost")
+        (done,) = await ran("outbox resubmit", variables=application.variables)
+        await application.all_submitted()
+    assert (done.out, await application.tasks()) == ("resubmitted=2\n", ["known", "lost"])

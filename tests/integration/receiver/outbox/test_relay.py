@@ -1,0 +1,301 @@
+"""The relay of a running receiver: each committed row becomes one task, and what cannot is visible."""
+
+import asyncio
+import json
+import signal
+from urllib.parse import urlsplit
+
+import pytest
+
+from orbit.mysql.statement import Statement
+from orbit.sdk import OrbitClient
+from orbit.server.services.access import Permission
+from receiver import outbox
+from receiver.outbox import claims, rows
+from receiver.outbox.outcome import Outcome, State
+from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.processes.waiting import DEADLINE_S, eventually
+from tests.support.receiver.outbox import Application
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from toxiproxy import DropCommitOk, End, MySQLProxy
+
+SUBMIT = b"POST /v1/tasks/batch/submit"
+
+
+class Gate:
+    """A proxy for a node. `judge` gets each submission, and returns a status to answer instead, or None."""
+
+    def __init__(self, node):
+        self._port = urlsplit(node.base_url).port
+        self._tasks = set()
+        self.judge = None
+        self.lose_answers = 0
+
+    async def __aenter__(self):
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, limit=2**21)
+        self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        return self
+
+    async def __aexit__(self, *_):
+        self._server.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _serve(self, reader, writer):
+        inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", self._port)
+        losing = False
+
+        async def up():
+            nonlocal losing
+            while data := await reader.read(2**20):
+                if data.startswith(SUBMIT):
+                    while not data.endswith(b"}]}"):
+                        data += await reader.read(2**20)
+                    if self.judge and (status := await self.judge(data)):
+                        writer.write(b"HTTP/1.1 %d No\r\nContent-Length: 0\r\n\r\n" % status)
+                        continue
+                    losing = self.lose_answers > 0
+                inner_writer.write(data)
+
+        async def down():
+            while data := await inner_reader.read(2**20):
+                if losing:
+                    self.lose_answers -= 1
+                    return
+                writer.write(data)
+
+        def close(_):
+            writer.close()
+            inner_writer.close()
+
+        for way in (up, down):
+            self._tasks.add(task := asyncio.create_task(way()))
+            task.add_done_callback(close)
+
+
+@pytest.fixture
+async def gate(node):
+    async with Gate(node) as made:
+        yield made
+
+
+async def test_instances_share_a_backlog_of_small_and_large_tasks(application, platform_dsn):
+    small, large = [f"small-{number}" for number in range(600)], ["large-1", "large-2", "large-3"]
+    await application.commit(*small, labels={"shop": "北"}, priority=4)
+    await application.commit(*large, payload="🙂" * 100_000)
+    async with application.receiver(), application.receiver():
+        await application.all_submitted()
+    assert await application.tasks() == sorted(small + large)
+    stored = await application.rows()
+    async with OrbitClient.from_environment(application.variables) as client:
+        for key in (*small[::97], *large):
+            task = await client.get_task(stored[key]["task_id"])
+            expected = ("🙂" * 100_000, {}, 0) if key in large else (0, {"shop": "北"}, 4)
+            assert (task.key, json.loads(bytes(task.payload)), task.labels, task.priority) == (key, *expected)
+        # A program that changes over to the outbox keeps its tasks.
+        assert not (await client.submit("charge", 0, key="small-1", labels={"shop": "北"}, priority=4)).created
+
+
+async def test_open_transactions_hold_up_nothing_and_count_only_if_they_commit(application):
+    await application.commit("locked")
+    with application.engine.connect() as late, application.engine.connect() as undone:
+        late.execute(outbox.task("charge", 0, key="late"))
+        late.execute(outbox.task("charge", 0, key="locked"))
+        undone.execute(outbox.task("charge", 0, key="undone"))
+        async with application.receiver():
+            await application.commit("early")
+            await application.until(early="submitted")
+            assert await application.tasks() == ["early"]
+            undone.rollback()
+            late.commit()
+            await application.all_submitted()
+    assert await application.tasks() == ["early", "late", "locked"]
+
+
+async def test_a_result_chains_the_next_task_in_the_trace_of_the_first(application, api, spans, platform_dsn):
+    async def chain(transaction, event):
+        await transaction.execute(outbox.task("ship", {}, key="second"))
+
+    from opentelemetry import trace  # noqa: PLC0415 - the fixture has set it up
+
+    with trace.get_tracer("test").start_as_current_span("order") as span:
+        await application.commit("first")
+    async with application.receiver(chain):
+        await api.cancel((await application.until(first="submitted"))["first"]["task_id"])
+        found = await application.until(second="submitted")
+    assert await application.tasks() == ["first", "second"]
+    assert f"{span.get_span_context().trace_id:032x}" in found["second"]["trace"]
+
+
+async def test_no_lock_lasts_during_the_call_and_a_killed_relay_leaves_one_task(application, gate):
+    arrived, killed = asyncio.Event(), asyncio.Event()
+
+    async def hold(_):
+        arrived.set()
+        await killed.wait()
+
+    gate.judge = hold
+    await application.commit("one")
+    async with ReceiverProcess("consume", variables=application.variables | {"ORBIT_URL": gate.url}) as process:
+        await asyncio.wait_for(arrived.wait(), DEADLINE_S)
+        assert await application.sql("SELECT 1 FROM receiver_outbox FOR UPDATE NOWAIT")
+        process.send(signal.SIGKILL)
+        await process.ended()
+    killed.set()
+    await eventually(application.tasks)
+    assert (await application.rows())["one"]["state"] == "waiting"
+    await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", claims.LEASE_S)
+    async with application.receiver():
+        await application.all_submitted()
+    assert await application.tasks() == ["one"]
+
+
+async def test_lost_answers_of_orbit_and_of_mysql_leave_one_task(application, gate, receiver):
+    async def lose_next_commit(_):
+        if not gate.lose_answers and not armed:
+            armed.append(proxy.arm(DropCommitOk(End.RST)))
+
+    armed, gate.lose_answers, gate.judge = [], 1, lose_next_commit
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port).render()
+        async with application.receiver(ORBIT_URL=gate.url, ORBIT_RECEIVER_DSN=dsn):
+            await application.commit("one", "two")
+            await application.all_submitted()
+            await armed[0].wait(DEADLINE_S)
+    assert gate.lose_answers == 0
+    assert await application.tasks() == ["one", "two"]
+
+
+async def test_rows_wait_while_orbit_is_away_and_status_says_why(application, gate, ran):
+    async def away(_):
+        return 503
+
+    gate.judge = away
+    await application.commit("one", "two")
+    async with application.receiver(ORBIT_URL=gate.url):
+        await eventually(application.rows, lambda found: any(row["reason"] for row in found.values()))
+    status, doctor, shown = await ran(
+        "status --json", "doctor --json", "show task --key one --json", variables=application.variables
+    )
+    (found,) = status.objects
+    assert (status.code, found["outbox_waiting"], found["outbox_refused"]) == (1, 2, 0)
+    assert ["503" in problem for problem in found["problems"]] == [True]
+    assert [one["state"] for one in doctor.objects if one["check"] == "outbox"] == ["warning"]
+    assert (shown.code, shown.objects[0]["state"]) == (1, "waiting")
+    await application.sql("UPDATE receiver_outbox SET due_at = created_at")  # one may have been claimed at the end
+    async with application.receiver():
+        await application.all_submitted()
+    status, shown = await ran("status", "show task --key one --json", variables=application.variables)
+    assert status.code == 0
+    assert (shown.objects[0]["state"], shown.objects[0]["state_in_orbit"]) == ("submitted", "WAITING")
+
+
+async def test_a_task_for_which_a_proxy_refuses_the_whole_request_holds_up_no_other(application, gate):
+    async def picky(data):
+        return 413 if b'"large"' in data else 403 if b'"suspect"' in data else None
+
+    gate.judge = picky
+    await application.commit("suspect", "large", "a", "b")
+    async with application.receiver(ORBIT_URL=gate.url):
+        await application.until(a="submitted", b="submitted", large="refused", suspect="waiting")
+    assert await application.tasks() == ["a", "b"]
+
+
+async def test_without_the_permission_rows_wait_and_results_are_still_stored(receiver, platform_dsn, node, tmp_path):
+    permissions = [one for one in Permission if one is not Permission.TASKS_SUBMIT]
+    credentials = await fresh_credentials(platform_dsn, permissions=permissions)
+    application = await application_of(receiver, platform_dsn, node, tmp_path, credentials)
+    await application.commit("one")
+    async with application.receiver() as running:
+        found = await eventually(application.rows, lambda found: found["one"]["reason"])
+        assert (found["one"]["state"], running.running) == ("waiting", True)
+    assert "tasks:submit" in found["one"]["reason"]
+
+
+async def application_of(receiver, platform_dsn, node, folder, credentials):
+    api = Api(node.base_url, credentials)
+    async with api.http:
+        subscription_id = await subscribe(api)
+    variables = receiver_variables(
+        folder, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
+    )
+    return Application(receiver, platform_dsn, credentials, variables)
+
+
+async def test_each_queue_gets_its_own_tasks_and_none_is_guessed(
+    application, receiver, platform_dsn, node, tmp_path, ran
+):
+    other = await application_of(receiver, platform_dsn, node, tmp_path, await fresh_credentials(platform_dsn))
+    async with application.receiver(), other.receiver():
+        await application.commit("mine", queue_id=application.queue_id)
+        await application.commit("theirs", queue_id=other.queue_id)
+        await application.commit("typo", queue_id="f" * 32)
+        await application.commit("unnamed")
+        await application.until(mine="submitted", theirs="submitted", unnamed="refused")
+        status, retried = await ran("status --json", "outbox retry unnamed", variables=other.variables)
+        await application.until(unnamed="submitted", typo="waiting")
+    assert (len(status.objects[0]["problems"]), retried.out) == (2, "retried=1\n")
+    assert (await application.tasks(), await other.tasks()) == (["mine"], ["theirs", "unnamed"])
+
+
+async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded_key(application, receiver):
+    lane = receiver.lane()
+    await application.commit("replaced", "too_late")
+    claimed = await lane.run(lambda tx: claims.claim(tx, "", 9), budget_s=30)
+    people = rows.Outbox(lane, application.queue_id)
+    assert await people.discard(await people.keyed("replaced", "too_late")) == 2
+    await application.commit("replaced", payload=1)
+    outcomes = dict.fromkeys(claimed, Outcome(State.SUBMITTED, task_id="1" * 32))
+    await lane.run(lambda tx: claims.settle(tx, "", outcomes), budget_s=30)
+    states = {key: row["state"] for key, row in (await application.rows()).items()}
+    assert states == {"replaced": "waiting", "too_late": "submitted"}
+
+
+async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):
+    (unused,) = await ran("status", variables=application.variables)
+    await application.sql("DROP TABLE receiver_outbox")
+    async with ReceiverProcess("consume", variables=application.variables) as process:
+        await process.logged(message("consuming"))
+        answers = await ran("status", "doctor", "prune --older-than 1d", variables=application.variables)
+        process.send(signal.SIGTERM)
+        await process.ended()
+    assert [one.code for one in answers] == [0, 0, 0]
+    assert "outbox" not in str([unused, answers, process.log])
+
+
+async def test_statements_read_few_rows_of_a_large_table(application, receiver):
+    await application.sql(
+        "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, state,"
+        " created_at, due_at) WITH RECURSIVE d (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM d WHERE n < 199)"
+        " SELECT CONCAT(a.n, '-', b.n), IF(a.n < 100, '', %s), 'h', '{}', 2, '', IF(b.n < 100, 'submitted', 'waiting'),"
+        " '2020-01-01', '2020-01-01' FROM d AS a, d AS b",
+        application.queue_id,
+    )
+    await application.sql("ANALYZE TABLE receiver_outbox")
+    lane = receiver.lane()
+    people = rows.Outbox(lane, application.queue_id)
+
+    async def reads():
+        found = await lane.read(
+            lambda tx: tx.fetch(Statement("SHOW SESSION STATUS LIKE 'Handler_read%%'")), budget_s=30
+        )
+        return sum(int(count) for _, count in found)
+
+    async def round_of_the_relay(transaction):
+        claimed = await claims.claim(transaction, (await claims.due_queues(transaction, application.queue_id))[0], 10)
+        await claims.settle(transaction, "", dict.fromkeys(claimed, Outcome(State.SUBMITTED, task_id="1" * 32)))
+
+    async def three_pages():
+        pages = people.pages(State.SUBMITTED)
+        assert len({entry for _ in range(3) for entry in await anext(pages)}) == 3 * rows.MOST
+        await pages.aclose()
+
+    for work, most in (
+        (lambda: lane.run(round_of_the_relay, budget_s=30), 100),
+        (people.summary, 7 * rows.MOST),
+        (three_pages, 4 * rows.MOST),
+    ):
+        before = await reads()
+        await work()
+        assert await reads() - before < most

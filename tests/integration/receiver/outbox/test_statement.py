@@ -1,0 +1,158 @@
+"""`outbox.task` in the transactions of an application and of a handler."""
+
+import gc
+import inspect
+from contextlib import suppress
+from datetime import datetime
+
+import pytest
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.exc import IntegrityError, ProgrammingError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from orbit.sdk import InvalidRequest, OrbitClient
+from receiver import outbox
+from receiver.handler.call import Handler
+from receiver.handler.guard import NotAllowed
+from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.store import Store
+from receiver.outbox.request import Options
+from receiver.testing import QUEUE_ID, apply, make_event, submitted
+from tests.support.receiver.library import engine_of
+
+ODD = {"text": "it's \\ 100% :name 结果 🙂 \0", "big": 10**30}
+
+
+@pytest.fixture
+def engine(receiver):
+    return engine_of(receiver.dsns.run)
+
+
+async def keys(receiver):
+    return [one.key for one in await submitted(dsn=receiver.dsns.run.render())]
+
+
+async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connection(receiver, engine):
+    other = create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
+    for end in ("commit", "rollback"):
+        for number, begin in enumerate((engine.connect, lambda: Session(engine))):
+            with begin() as one:
+                one.execute(outbox.task("charge", number, key=f"{end}-{number}"))
+                getattr(one, end)()
+        for number, begin in enumerate((other.connect, lambda: AsyncSession(other)), 2):
+            async with begin() as one:
+                await one.execute(outbox.task("charge", number, key=f"{end}-{number}"))
+                await getattr(one, end)()
+    found = await submitted(dsn=receiver.dsns.run.render())
+    assert [(one.key, one.payload) for one in found] == [(f"commit-{number}", number) for number in range(4)]
+
+
+@pytest.mark.parametrize(("charset", "mode"), [("utf8mb4", "TRADITIONAL"), ("latin1", ""), ("utf8mb3", "ANSI")])
+async def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset, mode):
+    options = {"charset": charset, "sql_mode": mode}
+    with create_engine(engine.url, poolclass=NullPool, connect_args=options).begin() as connection:
+        connection.execute(text("DO LAST_INSERT_ID(17)"))
+        connection.execute(outbox.task("charge", ODD, key="order-1"))
+        connection.execute(outbox.task("charge", dict(reversed(ODD.items())), key="order-1", priority=0))
+        connection.execute(outbox.task("charge", {}, key="ORDER-1"))
+        for other in ({"payload": {}}, {"payload": ODD, "priority": 1}):
+            with pytest.raises(IntegrityError, match="other content"):
+                connection.execute(outbox.task("charge", key="order-1", **other))
+        assert connection.scalar(text("SELECT LAST_INSERT_ID()")) == 17
+    assert [one.payload for one in await submitted(dsn=receiver.dsns.run.render())] == [ODD, {}]
+
+
+def nested(depth):
+    return [nested(depth - 1)] if depth else 0
+
+
+@pytest.mark.parametrize(
+    ("wrong", "named"),
+    [
+        ({"key": "order 1"}, "key"),
+        ({"key": None}, "key"),
+        ({"key": 17}, "key"),
+        ({"handler": "shop charge"}, "handler"),
+        ({"handler": print}, "handler"),
+        ({"payload": object()}, "payload"),
+        ({"payload": float("nan")}, "payload"),
+        ({"payload": "x" * 510_000}, "payload"),
+        ({"payload": "x" * 600_000}, "payload"),
+        ({"payload": nested(29)}, "payload"),
+        ({"priority": 10}, "priority"),
+        ({"max_attempts": 0}, "max_attempts"),
+        ({"timeout_s": 0.1}, "timeout"),
+        ({"labels": {"shop": 1}}, "labels"),
+        ({"labels": {"shop": print}}, "labels"),
+        ({"not_before": datetime.fromisoformat("2030-01-01")}, "not_before"),
+        ({"queue_id": "orders"}, "queue_id"),
+    ],
+)
+def test_what_orbit_would_refuse_is_refused_at_once(wrong, named):
+    with pytest.raises(InvalidRequest, match=named):
+        outbox.task(**{"handler": "charge", "payload": {}, "key": "order-1"} | wrong)
+
+
+def test_it_has_all_options_of_submit_that_belong_to_the_task():
+    others = {"self", "handler", "payload", "key", "patience_s"}
+    assert (
+        Options.__annotations__.keys() - {"queue_id"}
+        == inspect.signature(OrbitClient.submit).parameters.keys() - others
+    )
+    with pytest.raises(TypeError, match="delay"):
+        outbox.task("charge", {}, key="order-1", delay=5)
+
+
+def test_a_statement_that_is_dropped_names_its_line():
+    def forget():
+        outbox.task("charge", {}, key="order-1")
+        gc.collect()
+
+    with pytest.warns(RuntimeWarning, match="never executed") as seen:
+        forget()
+    assert [one.filename for one in seen] == [__file__]
+
+
+async def test_without_the_table_the_error_says_what_to_do(receiver, engine):
+    await receiver.sql("DROP TABLE receiver_outbox")
+    with engine.connect() as connection, pytest.raises(ProgrammingError, match="receiver migrate"):
+        connection.execute(outbox.task("charge", {}, key="order-1"))
+
+
+async def test_a_handlers_task_commits_with_its_event(receiver):
+    async def chain(transaction, event):
+        await transaction.execute(outbox.task("ship", {}, key=f"ship-{event.key}"))
+        with suppress(KeyError):
+            async with transaction.session.begin_nested():
+                await transaction.session.execute(outbox.task("ship", {}, key="undone"))
+                raise KeyError
+        assert event.key != "fails"
+
+    def plain(transaction, _):
+        transaction.execute(outbox.task("ship", {}, key="plain"))
+
+    async def forgets(_transaction, _event):
+        outbox.task("ship", {}, key="forgotten")
+
+    dsn = receiver.dsns.run.render()
+    for handler in (chain, chain, plain):
+        assert await apply(handler, make_event(key="1"), dsn=dsn) == "applied"
+    with pytest.raises(AssertionError):
+        await apply(chain, make_event(key="fails"), dsn=dsn)
+    with pytest.raises(NotAllowed, match="never executed"):
+        await apply(forgets, make_event(), dsn=dsn)
+    assert await keys(receiver) == ["ship-1", "plain"]
+    assert await receiver.sql("SELECT DISTINCT queue_id FROM receiver_outbox") == [{"queue_id": QUEUE_ID}]
+    assert len(await receiver.inbox()) == 3
+
+
+async def test_a_handler_that_uses_one_key_for_two_tasks_fails_with_that_reason(receiver):
+    async def chain(transaction, event):
+        await transaction.execute(outbox.task("ship", event.task_id, key="always"))
+
+    store = Store(receiver.lane(), consumer_name="shop", queue_id=QUEUE_ID, on_result=Handler(chain))
+    await store.apply(make_event())
+    with pytest.raises(HandlerFailed) as failed:
+        await store.apply(make_event())
+    assert "its own key" in failed.value.reason

@@ -1,0 +1,23 @@
+"""The two tasks of an order in a run. The Django site imports this too, so it needs no other package."""
+
+ATTEMPTS = 4
+HANDLERS = ("chaos.async", "chaos.sync")
+FIRST, SECOND = "order-", "ship-"
+
+
+def first_task(number):
+    """The arguments of the task that is committed with an order. Its payload says whether it takes long."""
+    return _task(HANDLERS[0], f"{FIRST}{number}", number)
+
+
+def second_tasks(event):
+    """Those of the task that follows each result of a first task. After a review, it is written a second time."""
+    if not (event.key or "").startswith(FIRST):
+        return []
+    number = int(event.key.removeprefix(FIRST))
+    return [_task(HANDLERS[1], f"{SECOND}{number}", number // 2)]
+
+
+def _task(handler, key, luck):
+    options = {"idempotent": luck % 2 == 0, "max_attempts": ATTEMPTS, "attempt_timeout_s": 60}
+    return {"handler": handler, "payload": luck % 8 == 3, "key": key, **options}
