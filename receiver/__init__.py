@@ -29,6 +29,7 @@ __all__ = [
     "Transaction",
     "include_name",
     "metadata",
+    "outbox",
 ]
 
 _MODULES = {
@@ -44,6 +45,7 @@ _MODULES = {
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
+    from receiver import outbox
     from receiver.handler.call import Transaction
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction
@@ -54,6 +56,8 @@ else:
 
     def __getattr__(name: str) -> object:
         """Import a public name when it is used, so that no command waits for modules that it does not need."""
+        if name == "outbox":
+            return import_module("receiver.outbox")
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(_MODULES[name]), name)

@@ -1,7 +1,7 @@
 """The handlers of `receiver consume` in benchmarks: one row for each result."""
 
 from orbit.protocol.events.event import Event
-from receiver import Router, Transaction
+from receiver import Router, Transaction, outbox
 
 batches = Router()
 
@@ -24,3 +24,13 @@ async def on_known_result(transaction: Transaction, event: Event) -> None:
     row = {"task_id": event.task_id, "state": event.state}
     if not await transaction.execute("UPDATE orders SET state = :state WHERE task_id = :task_id", row):
         raise LookupError
+
+
+async def pay(transaction: Transaction, event: Event) -> None:
+    """Mark the order as paid."""
+    await transaction.execute("UPDATE placed SET paid = TRUE WHERE order_key = :key", {"key": event.key})
+
+
+async def chain(transaction: Transaction, event: Event) -> None:
+    """Submit another task."""
+    await transaction.execute(outbox.task("nobody", {}, key=f"after-{event.task_id}"))

@@ -1,4 +1,4 @@
-"""procrastinate's worker, whose task does nothing. Argument: its concurrency."""
+"""procrastinate's worker, with a task that does nothing, and one that pays an order. Argument: its concurrency."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from bench.harness.agent import serve
 from bench.harness.work import Handled
-from bench.peers.procrastinate import TASK, application
+from bench.peers.procrastinate import PAY, TASK, application
 
 POLL_S: Final = 0.002
 UNFINISHED: Final = "SELECT count(*) AS jobs FROM procrastinate_jobs WHERE status IN ('todo', 'doing')"
@@ -22,7 +22,11 @@ async def main(concurrency: int) -> None:
     async def handle(payload: dict[str, Any]) -> None:
         handled(payload)
 
+    async def pay(key: str, **_: object) -> None:
+        await app.connector.execute_query_async("UPDATE placed SET paid = TRUE WHERE order_key = %(key)s", key=key)
+
     app.task(name=TASK)(handle)
+    app.task(name=PAY)(pay)
 
     async def work(tasks: int) -> dict[str, Any]:
         """Wait until this number of further jobs is finished in the database."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
 from bench.harness.agent import serve
 
@@ -93,3 +95,32 @@ class Handled:
         """Return the current time and the recorded latencies, and begin again."""
         latencies_ms, self._latencies_ms = self._latencies_ms, []
         return {"ended": time.monotonic(), "latencies_ms": latencies_ms}
+
+
+async def run_shop(place: Callable[[str], Awaitable[object]], is_paid: Callable[[str | None], Awaitable[bool]]) -> None:
+    """Run as an application. `place` commits an order with its task. `is_paid` reads one order, or for None all.
+
+    The command `rush` places orders as fast as possible, and `trickle` one at a time. Both wait for the results.
+    """
+
+    async def until_paid(key: str | None, every_s: float) -> None:
+        while not await is_paid(key):  # noqa: ASYNC110 - a database has no event
+            await asyncio.sleep(every_s)
+
+    async def rush(orders: int, concurrency: int) -> dict[str, Any]:
+        async def work() -> None:
+            await side_by_side(place, (uuid4().hex for _ in range(orders)), concurrency)
+            await until_paid(None, 0.02)
+
+        return await timed(work())
+
+    async def trickle(orders: int, pause_s: float) -> dict[str, Any]:
+        latencies_ms = []
+        for _ in range(orders):
+            await asyncio.sleep(pause_s * random.uniform(1, 1.25))  # so that it keeps no step with a poll
+            await place(key := uuid4().hex)
+            took = await timed(until_paid(key, 0.001))
+            latencies_ms.append((took["ended"] - took["begun"]) * 1000)
+        return {"latencies_ms": latencies_ms}
+
+    await serve(rush=rush, trickle=trickle)

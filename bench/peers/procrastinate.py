@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from bench.harness.system import System
 
 TASK: Final = "bench"
+PAY: Final = "pay"
 
 
 @contextmanager

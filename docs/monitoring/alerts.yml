@@ -55,6 +55,18 @@ groups:
         annotations:
           summary: "Your handler writes outside its transaction, so rows can be doubled or lost."
           runbook_url: "docs/operations.md#receiverhandlermistake"
+      - alert: ReceiverOutboxWaits
+        expr: max(receiver_outbox_oldest_waiting_seconds) > 300
+        labels: {severity: page}
+        annotations:
+          summary: "Committed tasks have not reached Orbit for 5 minutes."
+          runbook_url: "docs/operations.md#receiveroutboxwaits"
+      - alert: ReceiverOutboxRefused
+        expr: max(receiver_outbox_tasks{state="refused"}) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Tasks in the outbox wait for a person: {{ $value }}."
+          runbook_url: "docs/operations.md#receiveroutboxrefused"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
         for: 30m

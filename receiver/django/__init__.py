@@ -7,3 +7,5 @@ management/   `manage.py receiver`
 outbox        submits a task inside `atomic`
 migrations/   the receiver's tables, which `tables` creates
 """
+
+__all__ = ["outbox"]

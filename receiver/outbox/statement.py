@@ -39,7 +39,7 @@ def _upsert() -> Insert:
     discarded = old.state == literal_column("'discarded'")
     changes: dict[str, ColumnElement[Any]] = {
         name: case((discarded, new[name]), else_=old[name])
-        for name in ("handler", "request", "request_bytes", "trace", "task_id", "reason", "created_at", "due_at")
+        for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at")
     }
     fits = discarded | (old.request_sha256 == new.request_sha256)
     changes["request_sha256"] = case((fits, new.request_sha256), else_=null())
@@ -49,6 +49,7 @@ def _upsert() -> Insert:
         **{name: bindparam(name) for name in given},
         request=func.unhex(bindparam("request_hex")),
         state=literal_column("'waiting'"),
+        reason=null(),
         created_at=now,
         due_at=now,
     ).on_duplicate_key_update(list(changes.items()))

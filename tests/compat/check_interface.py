@@ -17,6 +17,8 @@ PUBLIC = (
     "orbit.sandbox",
     "orbit.sandbox.pytest_plugin",
     "receiver",
+    "receiver.outbox",
+    "receiver.django.outbox",
     "receiver.testing",
     *(f"orbit.protocol.{name}" for name in ALIASES),
 )

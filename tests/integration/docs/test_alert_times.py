@@ -36,6 +36,9 @@ HEALTHY: Final[dict[str, str | None]] = {
     'receiver_events_total{outcome="invalid"}': "3x60 0x60",
     "receiver_last_attempts_total": "1x60 0x60",
     "receiver_missing_events": "0x120",
+    "receiver_outbox_oldest_waiting_seconds": "0x20 60 0x99",
+    'receiver_outbox_tasks{state="waiting"}': "5x120",
+    'receiver_outbox_tasks{state="refused"}': "0x120",
     "receiver_handler_mistakes_total": "0x120",
     # A handler fails once, and the next attempt stores the event.
     'receiver_events_total{outcome="handler_failed"}': "0x19 1x100",
@@ -125,6 +128,18 @@ FAILURES: Final = (
         {"receiver_missing_events": "0x30 3x60"},
         32,
         "Acknowledged events are missing. Run `receiver replay --missing` to bring them back.",
+    ),
+    Failure(
+        "ReceiverOutboxWaits",
+        {"receiver_outbox_oldest_waiting_seconds": "0x30 0+60x60"},
+        37,
+        "Committed tasks have not reached Orbit for 5 minutes.",
+    ),
+    Failure(
+        "ReceiverOutboxRefused",
+        {'receiver_outbox_tasks{state="refused"}': "0x30 2x60"},
+        31,
+        "Tasks in the outbox wait for a person: 2.",
     ),
     Failure(
         "ReceiverQuarantineOpen",

@@ -6,6 +6,8 @@ import signal
 from urllib.parse import urlsplit
 
 import pytest
+from sqlalchemy import NullPool
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
@@ -14,7 +16,7 @@ from receiver import outbox
 from receiver.outbox import claims, rows
 from receiver.outbox.outcome import Outcome, State
 from tests.support.platform.nodes import Api, fresh_credentials
-from tests.support.processes.waiting import DEADLINE_S, eventually
+from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.outbox import Application
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
 from toxiproxy import DropCommitOk, End, MySQLProxy
@@ -30,6 +32,8 @@ class Gate:
         self._tasks = set()
         self.judge = None
         self.lose_answers = 0
+        self.hang = False
+        """Whether a connection stays open after its answer was lost."""
 
     async def __aenter__(self):
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, limit=2**21)
@@ -62,6 +66,8 @@ class Gate:
             while data := await inner_reader.read(2**20):
                 if losing:
                     self.lose_answers -= 1
+                    if self.hang:
+                        await asyncio.Event().wait()
                     return
                 writer.write(data)
 
@@ -99,16 +105,17 @@ async def test_instances_share_a_backlog_of_small_and_large_tasks(application, p
 
 async def test_open_transactions_hold_up_nothing_and_count_only_if_they_commit(application):
     await application.commit("locked")
-    with application.engine.connect() as late, application.engine.connect() as undone:
-        late.execute(outbox.task("charge", 0, key="late"))
-        late.execute(outbox.task("charge", 0, key="locked"))
-        undone.execute(outbox.task("charge", 0, key="undone"))
+    engine = create_async_engine(application.engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
+    async with engine.connect() as late, engine.connect() as undone:
+        await late.execute(outbox.task("charge", 0, key="late"))
+        await late.execute(outbox.task("charge", 0, key="locked"))
+        await undone.execute(outbox.task("charge", 0, key="undone"))
         async with application.receiver():
             await application.commit("early")
             await application.until(early="submitted")
             assert await application.tasks() == ["early"]
-            undone.rollback()
-            late.commit()
+            await undone.rollback()
+            await late.commit()
             await application.all_submitted()
     assert await application.tasks() == ["early", "late", "locked"]
 
@@ -129,21 +136,14 @@ async def test_a_result_chains_the_next_task_in_the_trace_of_the_first(applicati
 
 
 async def test_no_lock_lasts_during_the_call_and_a_killed_relay_leaves_one_task(application, gate):
-    arrived, killed = asyncio.Event(), asyncio.Event()
-
-    async def hold(_):
-        arrived.set()
-        await killed.wait()
-
-    gate.judge = hold
+    gate.lose_answers, gate.hang = 1, True
     await application.commit("one")
     async with ReceiverProcess("consume", variables=application.variables | {"ORBIT_URL": gate.url}) as process:
-        await asyncio.wait_for(arrived.wait(), DEADLINE_S)
+        await until(lambda: not gate.lose_answers)
         assert await application.sql("SELECT 1 FROM receiver_outbox FOR UPDATE NOWAIT")
         process.send(signal.SIGKILL)
         await process.ended()
-    killed.set()
-    await eventually(application.tasks)
+    assert await application.tasks() == ["one"]
     assert (await application.rows())["one"]["state"] == "waiting"
     await application.sql("UPDATE receiver_outbox SET due_at = due_at - INTERVAL %s SECOND", claims.LEASE_S)
     async with application.receiver():

@@ -1,5 +1,6 @@
 """`outbox.task` in the transactions of an application and of a handler."""
 
+import asyncio
 import gc
 import inspect
 from contextlib import suppress
@@ -18,7 +19,7 @@ from receiver.handler.guard import NotAllowed
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.outbox.request import Options
-from receiver.testing import QUEUE_ID, apply, make_event, submitted
+from receiver.testing import QUEUE_ID, apply, make_event, submitted, submitted_sync
 from tests.support.receiver.library import engine_of
 
 ODD = {"text": "it's \\ 100% :name 结果 🙂 \0", "big": 10**30}
@@ -35,11 +36,15 @@ async def keys(receiver):
 
 async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connection(receiver, engine):
     other = create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
-    for end in ("commit", "rollback"):
+
+    def blocking(end):
         for number, begin in enumerate((engine.connect, lambda: Session(engine))):
             with begin() as one:
                 one.execute(outbox.task("charge", number, key=f"{end}-{number}"))
                 getattr(one, end)()
+
+    for end in ("commit", "rollback"):
+        await asyncio.to_thread(blocking, end)
         for number, begin in enumerate((other.connect, lambda: AsyncSession(other)), 2):
             async with begin() as one:
                 await one.execute(outbox.task("charge", number, key=f"{end}-{number}"))
@@ -49,7 +54,7 @@ async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connectio
 
 
 @pytest.mark.parametrize(("charset", "mode"), [("utf8mb4", "TRADITIONAL"), ("latin1", ""), ("utf8mb3", "ANSI")])
-async def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset, mode):
+def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset, mode):
     options = {"charset": charset, "sql_mode": mode}
     with create_engine(engine.url, poolclass=NullPool, connect_args=options).begin() as connection:
         connection.execute(text("DO LAST_INSERT_ID(17)"))
@@ -60,7 +65,7 @@ async def test_one_key_has_one_content_whatever_the_session(receiver, engine, ch
             with pytest.raises(IntegrityError, match="other content"):
                 connection.execute(outbox.task("charge", key="order-1", **other))
         assert connection.scalar(text("SELECT LAST_INSERT_ID()")) == 17
-    assert [one.payload for one in await submitted(dsn=receiver.dsns.run.render())] == [ODD, {}]
+    assert [one.payload for one in submitted_sync(dsn=receiver.dsns.run.render())] == [ODD, {}]
 
 
 def nested(depth):
@@ -114,9 +119,11 @@ def test_a_statement_that_is_dropped_names_its_line():
     assert [one.filename for one in seen] == [__file__]
 
 
-async def test_without_the_table_the_error_says_what_to_do(receiver, engine):
-    await receiver.sql("DROP TABLE receiver_outbox")
-    with engine.connect() as connection, pytest.raises(ProgrammingError, match="receiver migrate"):
+def test_without_the_table_the_error_says_what_to_do(receiver_dsns):
+    with (
+        engine_of(receiver_dsns.run).connect() as connection,
+        pytest.raises(ProgrammingError, match="receiver migrate"),
+    ):
         connection.execute(outbox.task("charge", {}, key="order-1"))
 
 

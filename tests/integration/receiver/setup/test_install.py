@@ -36,7 +36,7 @@ async def tables_of(dsn: DSN) -> set[str]:
     return {row[0] for row in await admin.sql(dsn, "SHOW TABLES")}
 
 
-FURTHER = {"receiver_quarantine", "receiver_state"}
+FURTHER = {"receiver_outbox", "receiver_quarantine", "receiver_state"}
 ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 
 
@@ -75,10 +75,16 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
         else:
             assert column_type.startswith("varchar("), (table, name)
             assert collation == "utf8mb4_0900_bin", (table, name)
-    assert [row[1:4] for row in await admin.sql(receiver_dsns.admin, KEYS) if row[1] not in {"by_task", "by_time"}] == [
+    assert [
+        row[1:4]
+        for row in await admin.sql(receiver_dsns.admin, KEYS)
+        if row[1] not in {"by_task", "by_time", "by_state"}
+    ] == [
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "event_id"),
+        ("PRIMARY", 1, "operation_key"),
+        ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "delivery_id"),

@@ -50,10 +50,10 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
     async def answer(dsn: DSN, *options: str) -> tuple[int, str, list[str]]:
         return (await ran.one("migrate", *options, variables={"ORBIT_RECEIVER_DSN": dsn.render()}))[:3]
 
-    missing = [f"missing: create the table receiver_{name}" for name in ("quarantine", "state")]
-    assert await answer(old.run, "--check") == (1, "missing_steps=2\n", missing)
-    assert await answer(old.init) == (0, "version=3\n", [one.replace("missing", "done") for one in missing])
-    assert await answer(old.run, "--check") == (0, "version=3\n", [NOTHING])
+    missing = [f"missing: create the table receiver_{name}" for name in ("quarantine", "state", "outbox")]
+    assert await answer(old.run, "--check") == (1, "missing_steps=3\n", missing)
+    assert await answer(old.init) == (0, "version=4\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=4\n", [NOTHING])
 
 
 async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
@@ -69,12 +69,12 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
             await impatient(old.admin)
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert await comment(old.admin) == "Result Inbox, version 4"
-    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [5]
     assert await comment(old.admin) == "Result Inbox, version 5"
+    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [6]
+    assert await comment(old.admin) == "Result Inbox, version 6"
     # The deploy script of an older receiver still works, and leaves the newer tables alone.
     assert list(await migrate(old.admin, steps=STEPS)) == []
-    assert await comment(old.admin) == "Result Inbox, version 5"
+    assert await comment(old.admin) == "Result Inbox, version 6"
 
 
 HELD: Final = Step(
@@ -138,4 +138,4 @@ async def test_an_account_without_a_privilege_changes_nothing(old: ReceiverDSNs)
 
 async def test_several_at_the_same_time_are_one(old: ReceiverDSNs) -> None:
     done = await asyncio.gather(*(migrate(old.init) for _ in range(3)))
-    assert sorted(len(steps) for steps in done) == [0, 0, 2]
+    assert sorted(len(steps) for steps in done) == [0, 0, 3]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from typing import TYPE_CHECKING, Never, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -56,7 +57,7 @@ async def test_a_signal_gives_the_handlers_ten_seconds_less_what_closing_takes()
         raise AssertionError
 
     async with asyncio.timeout(10):
-        await _run(cast("EventConsumer", consumer), [watch()], shutdown)
+        await _run(cast("EventConsumer", consumer), AsyncMock(), [watch()], shutdown)
 
     assert consumer.limits == [10.0 - CLOSE_S]
     assert 0 < CLOSE_S <= 2
