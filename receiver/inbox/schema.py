@@ -120,7 +120,7 @@ receiver_outbox: Final = Table(
     Column("request_bytes", INTEGER(unsigned=True), nullable=False, comment="请求原文的字节数"),
     Column("request_sha256", String(64), nullable=False, comment="请求内容的 SHA-256，用来识别同键不同内容"),
     Column("trace", String(568), nullable=True, comment="写入时的 W3C 追踪上下文，没有时为 NULL"),
-    Column("state", String(16), nullable=False, comment="waiting、submitted、refused 或 discarded"),
+    Column("state", String(16), nullable=False, comment="本行的状态：waiting、submitted、refused 或 discarded"),
     _id("task_id", nullable=True, comment="平台给出的任务标识，尚未提交时为 NULL"),
     Column("reason", String(500), nullable=True, comment="最近一次未能提交的原因，不含任务内容"),
     _time("created_at", comment="写入或由人重试的时间，数据库时钟的 UTC"),

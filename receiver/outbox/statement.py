@@ -7,9 +7,10 @@ import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from sqlalchemy import Engine, bindparam, case, event, func, literal_column, null
-from sqlalchemy.dialects.mysql import insert
+from sqlalchemy import Engine, Insert, bindparam, event, func, literal_column, null
+from sqlalchemy.ext.compiler import compiles
 
+from orbit.mysql.statement import bound
 from orbit.runtime.logs import get_logger
 from receiver.handler.guard import NotAllowed
 from receiver.handler.transaction import CURRENT
@@ -18,8 +19,8 @@ from receiver.outbox.activity import note_write
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
-    from sqlalchemy import ColumnElement, Insert
     from sqlalchemy.engine import ExceptionContext
+    from sqlalchemy.sql.compiler import SQLCompiler
 
     from receiver.handler.transaction import Call
     from receiver.outbox.request import Options
@@ -29,33 +30,37 @@ NOT_EXECUTED: Final = "outbox.task() only makes a statement, and it was never ex
 _log: Final = get_logger(__name__)
 
 
-def _upsert() -> Insert:
-    """A known key with the same content changes nothing. With other content, the NULL makes MySQL refuse the statement.
-
-    A discarded row has given up its key, so the new task replaces it.
-    """
-    old, statement = receiver_outbox.c, insert(receiver_outbox)
-    new, now = statement.inserted, func.utc_timestamp(literal_column("6"))
-    discarded = old.state == literal_column("'discarded'")
-    changes: dict[str, ColumnElement[Any]] = {
-        name: case((discarded, new[name]), else_=old[name])
-        for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at")
-    }
-    fits = discarded | (old.request_sha256 == new.request_sha256)
-    changes["request_sha256"] = case((fits, new.request_sha256), else_=null())
-    changes["state"] = case((discarded, new.state), else_=old.state)  # last, because MySQL assigns from left to right
-    given = ("operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace")
-    return statement.values(
-        **{name: bindparam(name) for name in given},
-        request=func.unhex(bindparam("request_hex")),
-        state=literal_column("'waiting'"),
-        reason=null(),
-        created_at=now,
-        due_at=now,
-    ).on_duplicate_key_update(list(changes.items()))
+# A known key with the same content changes nothing. With other content, the NULL makes MySQL refuse the statement. A
+# discarded row has given up its key, so the new task replaces it. MySQL assigns from left to right, so `state` is last.
+_DISCARDED: Final = "receiver_outbox.state = 'discarded'"
+_IF_KNOWN: Final = (
+    " AS new ON DUPLICATE KEY UPDATE request_sha256 ="
+    f" IF({_DISCARDED} OR receiver_outbox.request_sha256 = new.request_sha256, new.request_sha256, NULL), "
+) + ", ".join(
+    f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
+    for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
+)
 
 
-INSERT: Final = _upsert()
+class _Upsert(Insert):
+    """With its own ON DUPLICATE KEY UPDATE, SQLAlchemy 2.0 would compile the statement again for each task."""
+
+    inherit_cache = True
+
+
+@compiles(_Upsert)
+def _compile(statement: _Upsert, compiler: SQLCompiler, **options: Any) -> str:
+    return f"{compiler.visit_insert(statement, **options)}{_IF_KNOWN}"  # type: ignore[no-untyped-call]
+
+
+_NOW: Final = func.utc_timestamp(literal_column("6"))
+_EMPTY: Final = _Upsert(receiver_outbox).values(
+    state=literal_column("'waiting'"), reason=null(), created_at=_NOW, due_at=_NOW
+)
+INSERT: Final = _EMPTY.values(
+    request=func.unhex(bindparam("request_hex")),
+    **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
+)
 """Its parameters are those of `row_of`."""
 
 
@@ -74,7 +79,7 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     if (call := CURRENT.get()) is not None:
         call.at_end.append(partial(request.require, call))
-    return INSERT.values(**row, request=func.unhex(bindparam("request_hex", callable_=request.take)))
+    return _EMPTY.values(**row, request=func.unhex(bindparam("request_hex", callable_=request.take)))
 
 
 class _Request:

@@ -5,6 +5,7 @@ import json
 import signal
 from urllib.parse import urlsplit
 
+import httpx
 import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -16,6 +17,7 @@ from receiver import outbox
 from receiver.outbox import claims, rows
 from receiver.outbox.outcome import Outcome, State
 from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.outbox import Application
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
@@ -250,6 +252,20 @@ async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded
     await lane.run(lambda tx: claims.settle(tx, "", outcomes), budget_s=30)
     states = {key: row["state"] for key, row in (await application.rows()).items()}
     assert states == {"replaced": "waiting", "too_late": "submitted"}
+
+
+async def test_the_metrics_count_what_waits_and_what_is_refused(application):
+    await application.commit("sent", "refused", "waiting")
+    later = "due_at = due_at + INTERVAL 1 DAY, created_at = created_at - INTERVAL 1 HOUR"
+    await application.sql(f"UPDATE receiver_outbox SET state = operation_key, {later} WHERE operation_key <> 'sent'")
+    async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=application.variables) as process:
+        (line,) = await process.logged(message("monitoring"))
+        await application.until(sent="submitted")
+        async with httpx.AsyncClient() as client:
+            found = Scraped((await client.get(f"http://{line['address']}/metrics")).text)
+    assert [found["receiver_outbox_tasks", state] for state in ("waiting", "refused")] == [1, 1]
+    assert found["receiver_outbox_submitted_total"] == 1
+    assert found["receiver_outbox_oldest_waiting_seconds"] >= 3600
 
 
 async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):

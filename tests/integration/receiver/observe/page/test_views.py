@@ -362,6 +362,16 @@ async def test_the_search_finds_failed_results_in_the_quarantine_and_in_orbit(
             assert (row["delivery_id"] in found, "&lt;script&gt;document" in found, BAD in found) == (True, True, False)
 
 
+async def test_tasks_that_are_not_submitted_are_problems_and_can_be_found(scene: Scene, application) -> None:
+    await application.commit("refused", "waiting")
+    await application.sql("UPDATE receiver_outbox SET state = operation_key, reason = %s", BAD)
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        overview, found = (await client.get("")).text, (await client.get("find?id=refused")).text
+    assert ("2 problems" in overview, "1 waiting, 1 refused" in overview) == (True, True)
+    for page in (overview, found):
+        assert ("&lt;script&gt;document" in page, BAD in page) == (True, False)
+
+
 async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
