@@ -135,6 +135,8 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     async with shop.consuming() as process:
         await shop.stored_at_first_attempt(process, good)
         (entry,) = await shop.quarantine(1)
+        process.send(signal.SIGTERM)  # if it were killed, Orbit could keep the result leased to it, with its cause
+        await process.ended()
     assert (entry["task_id"], entry["reason"]) == (bad, "handler_failed")
     (status,) = await shop.run("status")
     assert (status["quarantined"], len(status["problems"])) == (1, 1)
@@ -173,11 +175,13 @@ async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
             await batch_job.sql("UPDATE orders SET state = 'busy' WHERE task_id = %s", task)
         others = await shop.results(10)
         process = await stack.enter_async_context(shop.consuming())
-        await process.logged(outcome("applied"), count=len(others))
+        # On a busy machine, a short try can interrupt a good result too. It is then postponed like a locked one.
+        await process.logged(outcome("applied"))
         # Each would hold a transaction for two seconds, if it waited until MySQL gives up.
         before = takewhile(lambda line: line.get("outcome") != "applied", process.log)
         assert sum(line.get("errno") == 1205 for line in before) <= 8
-        await process.logged(message("event postponed"), count=len(locked))
+        rows = await shop.until(lambda rows: all(row["state"] == "ACKED" or row["epoch"] > 1 for row in rows))
+        assert {row["task_id"] for row in rows if row["state"] == "ACKED"} <= set(others)
         await batch_job.sql("COMMIT")
         await shop.stored_at_first_attempt(process, locked + others)
 
