@@ -110,7 +110,7 @@ async def run_shop(place: Callable[[str], Awaitable[object]], is_paid: Callable[
     async def rush(orders: int, concurrency: int) -> dict[str, Any]:
         async def work() -> None:
             await side_by_side(place, (uuid4().hex for _ in range(orders)), concurrency)
-            await until_paid(None, 0.02)
+            await until_paid(None, 0.05)
 
         return await timed(work())
 

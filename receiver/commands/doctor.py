@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 _GRANTS: Final = Statement("SHOW GRANTS")
+_OUTBOX: Final = Statement("SELECT 1 FROM receiver_outbox LIMIT 1")
 _ROLES: Final = Statement("SELECT CURRENT_ROLE()")
 
 
@@ -76,6 +77,12 @@ _UNPROVEN: Final = Check(
     check="COMMIT",
     detail="not tested, because no event is stored yet, or other sessions have locked all",
     advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
+)
+_HIDDEN_OUTBOX: Final = Check(
+    state=State.OK,
+    check="outbox",
+    detail="not relayed, because the account may not read receiver_outbox",
+    advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
 )
 _UNTRIED: Final = Check(
     state=State.WARNING,
@@ -174,11 +181,22 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 yield untested if skipped else Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
+        if await _outbox_is_hidden(lane):
+            yield _HIDDEN_OUTBOX
         if settings is not None and subscribed:
             yield await _binding(lane, settings)
         if settings is not None and settings.handler is not None:
             async for found in _handler(lane):
                 yield found
+
+
+async def _outbox_is_hidden(lane: Lane) -> bool:
+    """With privileges on single tables, MySQL does not tell whether there is an outbox, so this is no warning."""
+    try:
+        await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
+    except DatabaseError as error:
+        return error.errno == TABLE_DENIED
+    return False
 
 
 async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:

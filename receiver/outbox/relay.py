@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 BATCHES: Final = 2
 """While Orbit works on one batch, the database works on the other."""
 CALL_S: Final = 5.0
-ABSENT_S: Final = 5.0
-"""Without the table, or the privilege to read it, the relay looks this often whether that has changed."""
+LONGEST_PAUSE_S: Final = 5.0
+"""After repeated failures, and while the table is missing or may not be read."""
 FINISH_S: Final = 1.0
 
 _log: Final = get_logger(__name__)
@@ -95,15 +95,16 @@ class Relay:
             self._sending.remove(task)
             task.result()
         if self._failures:
-            await asyncio.sleep(reconnect_delay(self._failures, random.random()))  # noqa: S311 - spreads retries
+            await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
         try:
             if self._draining.is_set() or not await self._claim():
+                self._failures = 0  # another instance or a person has dealt with the rows
                 await self._activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.passes:
                 self._report(f"the table receiver_outbox cannot be used: {error}")
-                await asyncio.sleep(ABSENT_S)
+                await asyncio.sleep(LONGEST_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _claim(self) -> bool:
@@ -111,7 +112,7 @@ class Relay:
         look = partial(claims.due_queues, queue_id=self._queue_id)
         queues = await if_migrated(self._lanes.read(look, budget_s=CALL_S))
         if queues is None:
-            await asyncio.sleep(ABSENT_S)
+            await asyncio.sleep(LONGEST_PAUSE_S)
         for queue_id in queues or ():
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             claim = partial(claims.claim, queue_id=queue_id, most=self._most)

@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver import outbox
+from receiver import metadata, outbox
 from receiver.outbox import claims, rows
 from receiver.outbox.outcome import Outcome, State
 from tests.support.platform.nodes import Api, fresh_credentials
@@ -278,6 +278,15 @@ async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):
         await process.ended()
     assert [one.code for one in answers] == [0, 0, 0]
     assert "outbox" not in str([unused, answers, process.log])
+
+
+async def test_doctor_says_if_the_account_cannot_see_the_outbox(application, receiver, ran):
+    dsn = receiver.dsns.run
+    await receiver.sql(f"REVOKE ALL ON `{dsn.database}`.* FROM '{dsn.user}'")
+    for table in metadata.tables.keys() - {"receiver_outbox"}:
+        await receiver.sql(f"GRANT SELECT, INSERT, UPDATE ON {table} TO '{dsn.user}'")
+    status, doctor = await ran("status", "doctor --json", variables=application.variables)
+    assert (status.code, [one["state"] for one in doctor.objects if one["check"] == "outbox"]) == (0, ["ok"])
 
 
 async def test_statements_read_few_rows_of_a_large_table(application, receiver):
