@@ -4,6 +4,7 @@ from orbit.protocol.events.event import Event
 from receiver import Router, Transaction, outbox
 
 batches = Router()
+payments = Router()
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
@@ -29,6 +30,13 @@ async def on_known_result(transaction: Transaction, event: Event) -> None:
 async def pay(transaction: Transaction, event: Event) -> None:
     """Mark the order as paid."""
     await transaction.execute("UPDATE placed SET paid = TRUE WHERE order_key = :key", {"key": event.key})
+
+
+@payments.on("*", batch=True)
+async def pay_many(transaction: Transaction, events: list[Event]) -> None:
+    """Mark the orders as paid, with one statement."""
+    keys = [event.key for event in events]
+    await transaction.execute("UPDATE placed SET paid = TRUE WHERE order_key IN (:keys)", {"keys": keys})
 
 
 async def chain(transaction: Transaction, event: Event) -> None:

@@ -48,6 +48,9 @@ def measure(run: Run) -> None:
             compare(f"{AT_A_TIME} at a time", partial(_rush, orders))
             compare("idle, 50 ms between orders", partial(_trickle, max(2, orders // 100), 0.05))
             compare("idle, 3 s between orders", partial(_trickle, max(1, orders // 1000), 3))
+        with running_receiver(orbit, shop, RECEIVER_NAME="batched", RECEIVER_HANDLER="bench.agents.on_result:payments"):
+            _rush(100, orbit, shop)
+            compare(f"{AT_A_TIME} at a time, batch handler", partial(_rush, orders))
 
 
 def _rush(orders: int, system: System, shop: Agent) -> Sample:
