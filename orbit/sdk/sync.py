@@ -18,6 +18,7 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import nullcontext
 from functools import wraps
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
@@ -26,6 +27,7 @@ from orbit.protocol.http.tasks import Task
 from orbit.protocol.limits import Limits
 from orbit.sdk import client as asynchronous
 from orbit.sdk import handle
+from orbit.sdk.greenlets import own_running_loop
 
 __all__ = ["OrbitClient", "TaskHandle"]
 
@@ -40,8 +42,14 @@ class _Loop:
     def __init__(self, client: _Client) -> None:
         self.client = client
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="orbit-client", daemon=True)
+        self._thread = threading.Thread(target=self._serve, name="orbit-client", daemon=True)
+        self._started_in = threading.get_native_id()
         self._thread.start()
+
+    def _serve(self) -> None:
+        # Under gevent, the new thread is only a greenlet in the thread that started it.
+        with own_running_loop() if threading.get_native_id() == self._started_in else nullcontext():
+            self._loop.run_forever()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Wait until `work` has ended in the loop. If the caller is interrupted, `work` is cancelled."""
@@ -127,10 +135,16 @@ class OrbitClient:
         self._create = create
         self._client: _Client | None = create()
         self._loop: _Loop | None = None
-        self._lock = threading.Lock()
+        self._locks: dict[None, threading.Lock] = {}
         self._closed = False
         own = weakref.ref(self)
         os.register_at_fork(after_in_child=lambda: _begin_anew(own()))
+
+    @property
+    def _lock(self) -> threading.Lock:
+        # Made at the first call, because gevent may replace locks after the import, as with gunicorn's --preload. A
+        # greenlet that waited for a lock of the system would stop all others, also the one that holds it.
+        return self._locks.get(None) or self._locks.setdefault(None, threading.Lock())
 
     @classmethod
     def from_environment(cls, variables: Mapping[str, str], *, limits: Limits | None = None) -> Self:
@@ -221,4 +235,4 @@ def _begin_anew(client: OrbitClient | None) -> None:
     """Forget the parent's thread and connections, which do not exist in a forked process."""
     if client is not None:
         client._loop = client._client = None  # noqa: SLF001 - of this module
-        client._lock = threading.Lock()  # noqa: SLF001 - another thread may have held it
+        client._locks.clear()  # noqa: SLF001 - another thread may have held it
