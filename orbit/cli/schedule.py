@@ -12,11 +12,12 @@ from msgspec import UNSET, structs
 
 from orbit.cli.many import merged, task_of, warn_of_single_attempt
 from orbit.cli.pages import print_list
-from orbit.cli.run import F, Failed, after_option, key_option, limit_option, operation_key, print_answer, run
+from orbit.cli.run import F, Failed, after_option, key_option, limit_option, operation_key, print_answer, run, say
 from orbit.cli.submit import print_submitted, wait_option
 from orbit.cli.task_options import task_members, task_options
 from orbit.cli.watch import TASK_FIRST, show_result_option
 from orbit.protocol.http.patterns import in_words
+from orbit.protocol.http.schedules import zone_warning
 from orbit.protocol.json import strict
 from orbit.sdk import CatchUp, DeclareSchedule, ErrorCode, HTTPError, InvalidRequest, OrbitClient, Overlap, Schedule
 from orbit.terminal.durations import Duration, milliseconds
@@ -219,7 +220,7 @@ async def _declare(
     try:
         definition = DeclareSchedule(task=task_of(task), **timing)
         warn_of_single_attempt([definition.task])
-        return await client.declare_schedule(name, definition, only=only)
+        declared = await client.declare_schedule(name, definition, only=only)
     except InvalidRequest as error:
         reason = str(error)
     except HTTPError as error:
@@ -228,6 +229,10 @@ async def _declare(
         if error.code != ErrorCode.INVALID_ARGUMENT or error.message is None:
             raise
         reason = printable(in_words(error.message))
+    else:
+        if warning := zone_warning(declared.zone):
+            say(f"warning: {warning}")
+        return declared
     context = click.get_current_context()
     for one in context.command.params:
         if one.name in _MEMBER.findall(reason):

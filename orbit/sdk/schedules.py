@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from datetime import datetime
@@ -22,6 +23,7 @@ from orbit.protocol.http.schedules import (
     ScheduleDeleted,
     SchedulePage,
     ScheduleSummary,
+    zone_warning,
 )
 from orbit.protocol.http.tasks import DAY_MS, Name, TaskAccepted
 from orbit.protocol.json.members import read_word
@@ -35,6 +37,8 @@ from orbit.sdk.http.waiting import patiently
 from orbit.sdk.submission import milliseconds, task_of
 
 T = TypeVar("T")
+
+_log: Final = logging.getLogger(__name__)
 
 _UNKNOWN_PATH: Final = frozenset({"there is no such path", "this path does not exist"})
 """What the releases without schedules answer. Their code is the same as for an unknown schedule."""
@@ -125,7 +129,10 @@ class ScheduleMethods:
             catch_up_limit=catch_up_limit,
             overlap=overlap,
         )
-        return await patiently(lambda: self.declare_schedule(name, definition), patience_s)
+        declared = await patiently(lambda: self.declare_schedule(name, definition), patience_s)
+        if warning := zone_warning(declared.zone):
+            _log.warning("schedule %s: %s", name, warning)
+        return declared
 
     async def declare_schedule(
         self, name: str, definition: DeclareSchedule, *, only: Literal["create", "update"] | None = None

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import re
+from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from orbit.protocol.http.tasks import DAY_MS, Id, Name, Page, SubmitTask, TaskRetryPolicy, Time
 from orbit.protocol.json.enums import OpenEnum
+
+_WITHOUT_SUMMER_TIME: Final = {"EST": "America/New_York", "MST": "America/Denver", "GMT": "Europe/London"}
 
 
 class CatchUp(OpenEnum):
@@ -97,3 +100,13 @@ class ScheduleDeleted(Struct, frozen=True, kw_only=True):
     """DELETE /v1/schedules/{name}. `deleted` is false if there was no such schedule."""
 
     deleted: bool
+
+
+def zone_warning(zone: str | UnsetType) -> str | None:
+    """Return a warning if the zone of a schedule is valid, but probably means something else than its user thinks."""
+    if zone and zone in _WITHOUT_SUMMER_TIME:
+        return f"the zone {zone} has no summer time; for local time, name a place such as {_WITHOUT_SUMMER_TIME[zone]}"
+    if found := re.fullmatch(r"Etc/GMT([+-])([1-9][0-9]?)", zone or ""):
+        written, real = found[1] + found[2], f"{-int(found[1] + found[2]):+}"
+        return f"the zone {zone} is UTC{real}, not UTC{written}; to be sure, name a place such as Asia/Shanghai"
+    return None

@@ -70,14 +70,15 @@ Rule = Interval | Cron
 def _after(expression: str, zone: str, moment: datetime) -> datetime:
     fields = _NICKNAMES.get(expression, expression).split()
     _check_form(fields)
-    if zone not in _zones():
-        raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin (case matters)")
+    if zone not in zones():
+        raise InvalidValue("zone", "must be an IANA time zone, such as Europe/Berlin")
     search = _next_match if "*" in {fields[0][0], fields[1][0]} else _next_fixed
     try:
         found = search(" ".join(fields), ZoneInfo(zone), moment.replace(tzinfo=UTC))
     except CronSimError as error:
         name = str(error).removeprefix("Bad ")
         allowed = f"; use *, {_FIELDS[name][1]}, lists and ascending ranges" if name in _FIELDS else ""
+        allowed += ", such as 9-17, or 22-23,0-5 over midnight" if name == "hour" else ""
         raise InvalidValue("cron", f"has a wrong or impossible {name}{allowed}") from None
     if found is None:
         raise InvalidValue("cron", "names a time that never comes")
@@ -86,7 +87,11 @@ def _after(expression: str, zone: str, moment: datetime) -> datetime:
 
 def _check_form(fields: list[str]) -> None:
     if len(fields) != len(_FIELDS):
-        advice = "a zone and an interval have their own options"
+        if fields and fields[0].startswith("@"):
+            raise InvalidValue(
+                "cron", f"can be {', '.join(_NICKNAMES)}, or five fields; an interval has its own option"
+            )
+        advice = "leave out seconds, year and command; a zone and an interval have their own options"
         raise InvalidValue("cron", f"must have five fields: minute, hour, day of month, month, day of week; {advice}")
     for field, (name, (cycle, _)) in zip(fields, _FIELDS.items(), strict=True):
         # A step starts again with each cycle: */90 would run every 60 minutes.
@@ -95,7 +100,8 @@ def _check_form(fields: list[str]) -> None:
 
 
 @cache
-def _zones() -> set[str]:
+def zones() -> set[str]:
+    """Return the names of all time zones."""
     return available_timezones() - {"localtime"}  # which can differ between nodes
 
 

@@ -14,6 +14,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http import submission
 from orbit.protocol.http.schedules import CatchUp, DeclareSchedule, Overlap
 from orbit.protocol.json.values import parse_time
+from orbit.server.decide import spelling
 from orbit.server.decide.recurrence import Cron, Interval, Rule
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ _LONGEST_WAIT: Final = timedelta(seconds=60)
 
 
 def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict[str, Any]:
-    """Return a definition as it is stored. Raises InvalidValue. Expression and zone are checked by `Cron.after`."""
+    """Return a definition as it is stored. Raises InvalidValue. The expression is checked by `Cron.after`."""
     if (request.cron is UNSET) == (request.every_ms is UNSET):
         raise InvalidValue("cron", "or every_ms is required, but not both")
     if request.cron is UNSET and request.zone is not UNSET:
@@ -52,8 +53,8 @@ def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict
         raise InvalidValue(f"task.{refusal.path}", refusal.reason)
     template = msgspec.json.encode(request.task)
     return {
-        "cron": None if request.cron is UNSET else " ".join(request.cron.split()),
-        "zone": None if request.cron is UNSET else request.zone or "UTC",
+        "cron": None if request.cron is UNSET else spelling.cron(request.cron),
+        "zone": None if request.cron is UNSET else spelling.zone(request.zone or "UTC"),
         "every_ms": request.every_ms or None,
         "catch_up": request.catch_up.value,
         "catch_up_limit": request.catch_up_limit,
