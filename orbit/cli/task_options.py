@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, Final
 
 import click
+import msgspec
 
 from orbit.cli.documents import given
 from orbit.cli.run import F
-from orbit.protocol.http.tasks import DAY_MS, DELAY_MS_MAX, EXECUTION_MS_MIN
+from orbit.protocol.http.tasks import DAY_MS, DELAY_MS_MAX, EXECUTION_MS_MIN, Labels
 from orbit.protocol.json import strict
 from orbit.sdk import RecoverySafety
 from orbit.terminal.durations import Duration, milliseconds
@@ -20,6 +22,10 @@ def _duration(least_ms: int, most_ms: int = DAY_MS) -> Duration:
     return Duration(timedelta(milliseconds=least_ms), timedelta(milliseconds=most_ms))
 
 
+_LABEL: Final = (
+    "a name has 1 to 64 ASCII letters, digits, dots, underscores or hyphens, and begins with a letter or digit;"
+    " a value has at most 128 characters of any language, as in shop=北京"
+)
 _RETRY: Final = ("max_attempts", "initial_delay_ms", "max_delay_ms", "attempt_timeout_ms")
 # The option, its member of a task, type, default and help.
 _OPTIONS: Final = (
@@ -85,7 +91,18 @@ def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> d
     labels: dict[str, strict.Value] = {}
     for one in values:
         name, equals, value = one.partition("=")
-        if not equals or name in labels or not one.isprintable():
-            raise click.BadParameter(f"{one!r} must be a printable NAME=VALUE, and each name can be given once")
-        labels[name] = value
+        if not equals or name in labels:
+            raise click.BadParameter(f"{one!r} must be NAME=VALUE with an ASCII =, and each name can be given once")
+        if hidden := next(filter(_is_hidden, one), None):
+            raise click.BadParameter(f"{one!r} has the invisible character U+{ord(hidden):04X}; remove it")
+        try:
+            labels |= msgspec.convert({name: value}, Labels)
+        except msgspec.ValidationError:
+            raise click.BadParameter(f"{one!r}: {_LABEL}") from None
     return labels or None
+
+
+def _is_hidden(sign: str) -> bool:
+    """Whether a character is only in a label by mistake. Spaces of any width, joiners and new emoji are ordinary."""
+    joins = sign in "\u200c\u200d" or "\U000e0020" <= sign <= "\U000e007f"  # the latter are in flags
+    return not joins and unicodedata.category(sign) in {"Cc", "Cf", "Cs", "Zl", "Zp"}

@@ -141,12 +141,9 @@ class DSN:
         authority, _, path = rest.partition("/")
         if "@" in path or "@" in query:
             raise InvalidDSN(source, "percent-encode @, / and ? in the user name, password and database")
-        account, at, addresses = authority.rpartition("@")
-        user, _, password = account.partition(":")
-        if not at or not user:
-            raise InvalidDSN(source, "has no user")
-        user, password = _decode(user, source), _decode(password, source)
+        account, _, addresses = authority.rpartition("@")
         options = _translated(read_options, query, source)
+        user, password = _login(account, options, source)
         if "unix_socket" in options:
             if not is_socket(options["unix_socket"]):
                 raise InvalidDSN(source, "unix_socket must be an absolute path")
@@ -200,6 +197,16 @@ class DSN:
         if self.time_zone is not None:
             options.append(f"time_zone={quote(self.time_zone)}")
         return text + ("?" + "&".join(options) if options else "")
+
+
+def _login(text: str, options: dict[str, str], source: str) -> tuple[str, str]:
+    """Return user and password, from before the @ or from the options."""
+    user, password = (_decode(part, source) for part in text.partition(":")[::2])
+    if (user and "user" in options) or (password and "password" in options):
+        raise InvalidDSN(source, "has the user or the password both before the @ and as an option; remove one")
+    if not (user := options.get("user", user)):
+        raise InvalidDSN(source, "has no user; write mysql://user:password@host/database")
+    return user, options.get("password", password)
 
 
 def _decode(text: str, source: str) -> str:

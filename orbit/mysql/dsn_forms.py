@@ -1,4 +1,4 @@
-"""Translate the DSNs of SQLAlchemy, the MySQL client and Go's driver into our form. No I/O.
+"""Translate the DSNs of SQLAlchemy, JDBC, the MySQL client and Go's driver into our form. No I/O.
 
 Errors are ValueErrors. They can have the name of an option, but never a value.
 """
@@ -9,7 +9,7 @@ import re
 from typing import Final
 from urllib.parse import quote, unquote_plus
 
-_SCHEME: Final = re.compile(r"mysql(?:\+\w+)?://", re.IGNORECASE)
+_SCHEME: Final = re.compile(r"(?:jdbc:)?mysql(?:\+\w+)?://", re.IGNORECASE)
 _GO_ADDRESS: Final = r"(?:tcp[46]?|unix)?\((?P<address>[^()]*)\)"
 _GO: Final = re.compile(rf"(?P<user>[^:]*)(?::(?P<password>.*))?@(?:{_GO_ADDRESS}|tcp)?(?P<rest>/[^@]*)")
 _ADDRESS_IN_URL: Final = re.compile(rf"(?<=@){_GO_ADDRESS}(?=(?:/[^@]*)?$)")
@@ -29,7 +29,9 @@ _SWITCHES: Final = {
     "ssl_check_hostname": ("VERIFY_IDENTITY", "VERIFY_CA"),
     "ssl_verify_cert": ("VERIFY_CA", "REQUIRED"),
 }
-_NAMES: Final = {_key(name): name for name in (*_OURS, *_SWITCHES, "charset")} | {
+_NAMES: Final = {_key(name): name for name in (*_OURS, *_SWITCHES, "charset", "user", "password")} | {
+    "username": "user",
+    "characterencoding": "charset",
     "socket": "unix_socket",
     "defaultcharacterset": "charset",
 }
@@ -39,6 +41,7 @@ _IGNORED: Final = re.compile(
     "|buffered|localinfile|programname|getserverpublickey|authplugin|connectionattributes|maxallowedpacket|parsetime"
     "|loc|timetruncate|tinyint1isbool|interpolateparams|multistatements|clientfoundrows|columnswithalias"
     "|checkconnliveness|rejectreadonly|allow(native|old|cleartext)passwords|allowallfiles|(tx|transaction)isolation"
+    "|allowpublickeyretrieval"
 )
 _ON: Final = frozenset({"1", "true", "yes", "on"})
 _OFF: Final = frozenset({"0", "false", "no", "off"})
@@ -72,9 +75,11 @@ def read_options(query: str) -> dict[str, str]:
             continue
         name = _NAMES.get(_key(written))
         if name is None:
-            which = written if re.fullmatch(r"[\w.-]{1,64}", written, re.ASCII) else f"number {position}"
+            # After a password with an & in it, this is the rest of the password.
+            shown = "password" not in options and re.fullmatch(r"[\w.-]{1,64}", written, re.ASCII)
+            which = written if shown else f"number {position}"
             raise ValueError(f"the option {which} is unknown; there are {', '.join(_OURS)}")
-        if name in options or not value:
+        if name in options or not (value or name == "password"):
             raise ValueError(f"{written} is empty or given twice")
         if "\N{REPLACEMENT CHARACTER}" in value:
             raise ValueError(f"{written} is not UTF-8")

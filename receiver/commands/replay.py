@@ -49,7 +49,7 @@ class _Since(click.ParamType[datetime]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
         with suppress(click.BadParameter, OverflowError):
-            return datetime.now(UTC) - _AGO.convert(value, param, ctx)
+            return datetime.now(UTC) - _AGO.convert(re.sub(r"(?i)\sago\s*$", "", value), param, ctx)
         # `fromisoformat` alone takes any character between date and time, also a digit or the sign of an offset.
         parts = _TIME.fullmatch(value.strip().upper().removesuffix("UTC").rstrip())
         try:
@@ -58,7 +58,9 @@ class _Since(click.ParamType[datetime]):
             )
             time = time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
         except (ValueError, OverflowError):
-            self.fail("must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h", param, ctx)
+            self.fail(
+                "must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h or 30d", param, ctx
+            )
         if time > datetime.now(UTC) + _CLOCKS_DIFFER:
             self.fail(f"{format_time(time)} is in the future; without an offset, a time is in UTC", param, ctx)
         return time

@@ -20,4 +20,4 @@ def in_words(message: str) -> str:
     """Replace the regular expression in the message of a ValidationError."""
     for kind, words in _WORDS:
         message = message.replace(f"`str` matching regex {get_args(kind)[1].pattern!r}", words)
-    return message
+    return message.replace(" - at `key` in `$", " as the name of each entry - at `$")

@@ -49,6 +49,7 @@ class Endpoint:
         Raise InvalidConfiguration, which names `source`, for another scheme, user information, a query, a fragment or
         an invalid port. Also refuse http to a host that is not loopback, because the token would be sent unencrypted.
         """
+        url = url.strip(" ")
         try:
             parts = urlsplit(url)
             host, port = parts.hostname, parts.port

@@ -370,7 +370,7 @@ async def test_a_password_that_is_replaced_in_the_file_of_the_dsn_is_used_withou
     await pool.read(committing_nothing, budget_s=BUDGET_S)
     await pool.close()
     assert caplog.text.count("DSN: has a new user or password; new connections use it") == 1
-    assert caplog.text.count("DSN: has no user; connecting with the earlier user and password") == 1
+    assert caplog.text.count("; connecting with the earlier user and password") == 1
     assert "replaced" not in caplog.text
 
 

@@ -190,3 +190,17 @@ def test_the_help_of_everything_is_there_without_the_servers_libraries() -> None
 
     assert (done.returncode, done.stderr) == (0, "")
     assert "serve" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("label", "says"),
+    [("店=北京", "ASCII letters"), ("a=" + "x" * 129, "128"), ("a\uff1db", "ASCII ="), ("a=b\u200b", "U+200B")],
+)
+def test_a_wrong_label_gets_its_cause(label: str, says: str) -> None:
+    done = orbit("task", "submit", "h", "--payload", "1", "--label", label)
+    assert done.exit_code == 2
+    assert says in done.stderr
+
+
+def test_blanks_around_the_url_are_ignored() -> None:
+    assert orbit("task", "show", ID, **SETTINGS | {"ORBIT_URL": " http://127.0.0.1:1  "}).stderr == NOBODY

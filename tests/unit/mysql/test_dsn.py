@@ -80,8 +80,8 @@ def test_tls_options_are_read(query: str, ssl: SSLOptions) -> None:
         ("", FORMS),
         ("u:p@h/d", FORMS),
         ("postgres://u:p@h/d", FORMS),
-        ("mysql://h/d", "has no user"),
-        ("mysql://:p@h/d", "has no user"),
+        ("mysql://h/d", "has no user; write mysql://user:password@host/database"),
+        ("mysql://:p@h/d", "has no user; write mysql://user:password@host/database"),
         ("mysql://u:p@/d", "has no host"),
         ("mysql://u:p@a,,b/d", "has no host"),
         ("mysql://u:p@h", "has no database"),
@@ -157,3 +157,25 @@ def test_parts_are_exchanged_one_by_one() -> None:
     assert dsn.with_host("127.0.0.1", 9).render() == "mysql://u:p@127.0.0.1:9/d?ssl_mode=REQUIRED"
     assert dsn.with_database("e").render() == "mysql://u:p@a:1,b:2/e?ssl_mode=REQUIRED"
     assert dsn.with_account("v", "q").render() == "mysql://v:q@a:1,b:2/d?ssl_mode=REQUIRED"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "mysql://h/d?user=u&password=p%40%26",
+        "mysql://u@h/d?password=p%40%26",
+        "jdbc:mysql://h:3306/d?user=u&password=p%40%26&characterEncoding=UTF-8&allowPublicKeyRetrieval=true",
+    ],
+)
+def test_the_account_can_be_in_the_options(text: str) -> None:
+    assert DSN.parse(text) == DSN((("h", 3306),), "u", "p@&", "d")
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["mysql://h/d?user=u&password=top&secret", "mysql://u:secret@h/d?password=secret", "u:@tcp(h)/d?user=secret"],
+)
+def test_an_unclear_account_is_refused_without_its_password(text: str) -> None:
+    with pytest.raises(InvalidDSN) as caught:
+        DSN.parse(text)
+    assert "secret" not in str(caught.value)

@@ -19,6 +19,9 @@ ANY = Duration(timedelta(milliseconds=500), timedelta(days=30))
         ("90s", timedelta(seconds=90)),
         ("1h30m", timedelta(minutes=90)),
         *((text, timedelta(minutes=90)) for text in ("1.5h", " 1H 30min ", "90 minutes")),
+        *((text, timedelta(minutes=90)) for text in ("90 mins", "1 hour, 30 minutes", "1hr and 30  mins", "5400secs")),
+        ("2hrs", timedelta(hours=2)),
+        ("2 wks", timedelta(days=14)),
         ("1w", timedelta(days=7)),
         ("30d", timedelta(days=30)),
         ("1m500ms", timedelta(seconds=60.5)),
@@ -35,6 +38,8 @@ def test_a_duration_has_units(text: str, duration: timedelta) -> None:
             (text, "such as 500ms")
             for text in ("", "5", "s", "-1s", "1.000s", "1,5h", "3M", "٣s", "1 month", "1234567s")
         ),
+        ("90", "no unit"),
+        *((text, "no fixed length") for text in ("3M", "2 months", "1y")),
         ("499ms", "between 500ms and 30d"),
         ("31d", "between 500ms and 30d"),
         ("999999d999999d", "between 500ms and 30d"),

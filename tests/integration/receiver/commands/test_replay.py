@@ -113,6 +113,12 @@ async def test_a_time_is_understood_or_refused_and_the_understood_one_is_printed
         assert answer.code == 2 if time is None else time in answer.said[0], text
 
 
+async def test_an_age_can_be_written_as_people_say_it(ran, join):
+    answer = await ran.one("replay", "--dry-run", "--since", "2 hours ago", variables=await join())
+    assert answer.code == 0
+    assert answer.said[0].endswith("2 h ago")
+
+
 async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()
