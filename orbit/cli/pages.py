@@ -12,6 +12,7 @@ from orbit.cli.run import run, say
 from orbit.protocol.http.tasks import Page
 from orbit.sdk import OrbitClient
 from orbit.terminal.printer import Printer
+from orbit.terminal.shell import option
 
 PAGE: Final = 100
 """The number of entries in one request."""
@@ -55,6 +56,6 @@ def print_list(
                 if page.next is UNSET:
                     return
                 place = page.next
-        say(f"there are more entries; to continue, use --after {place}")
+        say(f"there are more entries; to continue, use {option('--after', place)}")
 
     run(work)

@@ -24,6 +24,7 @@ from orbit.sdk import (
     new_operation_key,
 )
 from orbit.terminal.printer import Printer
+from orbit.terminal.shell import option
 
 FAILURE: Final = 1
 USAGE: Final = 2
@@ -112,5 +113,5 @@ def _sentence(error: HTTPError | TransportError, key: str | None) -> str:
     if isinstance(error, HTTPError) and error.message is not None:
         text += f": {''.join(sign if sign.isprintable() else ' ' for sign in in_words(error.message))}"
     if error.outcome_unknown and key is not None:
-        text += f"; it may have been done; to find out, run the same command with --key {key}"
+        text += f"; it may have been done; to find out, run the same command with {option('--key', key)}"
     return text

@@ -73,6 +73,7 @@ class Site:
         self._templates = Environment(
             loader=ChoiceLoader([PackageLoader(package), PackageLoader("orbit.page")]),
             autoescape=True,
+            finalize=words.escape_layout,
             undefined=StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
@@ -109,7 +110,7 @@ class Site:
             await asyncio.sleep(self._rest_until - time.monotonic())
             begun = time.monotonic()
             try:
-                return words.escape_bidi(template.render(content.values)).encode()
+                return words.escape_invisible(template.render(content.values)).encode()
             finally:
                 self._rest_until = rest_until(self._rest_until, begun, time.monotonic())
 

@@ -11,7 +11,11 @@ if TYPE_CHECKING:
 
 _UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 _SIZES: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
-_BIDI_CONTROL: Final = re.compile(r"[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+# Not the joiners U+200C and U+200D, which are part of Persian words and of emoji.
+_INVISIBLE: Final = re.compile(
+    r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff]"
+)
+_LAYOUT: Final = str.maketrans({"\n": r"\n", "\r": r"\r", "\t": r"\t"})
 
 
 def span(seconds: float) -> str:
@@ -60,12 +64,18 @@ def state(name: str) -> str:
     return name.lower().replace("_", " ")
 
 
-def escape_bidi(text: str) -> str:
-    """Write Unicode's invisible controls of direction as JSON escapes, so a copied document keeps its meaning.
+def escape_invisible(text: str) -> str:
+    """Write the control characters of a whole page as JSON escapes, so a copied document keeps its meaning.
 
-    Isolating an element is not enough: a control in one string of a result would still reverse the members after it.
+    Isolating an element is not enough: a control of direction in one string of a result would still reverse the members
+    after it. Line ends and tabs stay, because they are also the page's own; see `escape_layout`.
     """
-    return _BIDI_CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _INVISIBLE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def escape_layout(value: object) -> object:
+    """Write the line ends and tabs of a template's value as escapes. With the filter `e`, a document keeps them."""
+    return value.translate(_LAYOUT) if isinstance(value, str) and not hasattr(value, "__html__") else value
 
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {

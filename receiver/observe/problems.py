@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
+from orbit.terminal.shell import option
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.outbox.rows import MOST as COUNTED
@@ -254,7 +254,7 @@ def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
     """Describe the deliveries of one cause. With `every`, the handler fails for all events."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
-    command = "receiver quarantine redeliver" + ("" if cause is None else f" --cause {shlex.quote(cause)}")
+    command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
     manage = "a credential with the permission events:manage"
     run = f"Then run this, with {manage} for the {expired:,} without attempts:" if expired else "Then run:"
     if cause == DISCARDED:

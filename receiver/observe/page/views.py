@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 import time
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -18,6 +17,7 @@ from orbit.page.site import Content, Site
 from orbit.page.words import moment
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_id, parse_time
+from orbit.terminal.shell import option
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.look import TooLarge
@@ -154,7 +154,7 @@ class Pages:
             id=wanted,
             view=view,
             about=told_by(last[0]) if last else Told(),
-            arguments=as_id or f"--key {shlex.quote(key)}",
+            arguments=as_id or option("--key", key),
             event=None if event is None else _row(event),
             body=None if event is None else body_of(event.event, event.sha256),
             text="text" in request.query,

@@ -281,11 +281,11 @@ async def test_an_answer_that_is_lost_names_the_key_that_settles_it(
     async with server:
         port = server.sockets[0].getsockname()[1]
         orbit = Shell(tmp_path, f"http://127.0.0.1:{port}", credentials)
-        lost = await orbit("task", "retry", "f" * 32, "--key", "my-key")
+        lost = await orbit("task", "retry", "f" * 32, "--key", "order$17;hi")
 
     assert swallowed.is_set()
     assert (lost.code, lost.out) == (1, "")
-    assert lost.err.endswith("it may have been done; to find out, run the same command with --key my-key\n")
+    assert lost.err.endswith("it may have been done; to find out, run the same command with --key 'order$17;hi'\n")
 
 
 async def test_a_file_of_tasks_has_a_result_for_each_line_and_can_be_submitted_again(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import html
+import json
 import math
 import re
 import shlex
@@ -393,6 +395,19 @@ async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Ben
             await browser.open(f"{url}/{path}")
             assert "afterwards" in await browser.text()
             assert await browser.reversed_words() == []
+
+
+async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(scene: Scene, receiver: Bench) -> None:
+    queue_id, text = scene.settings.credentials.queue_id, "a\x00\x1b[2J\x7f\x85\u2028\u200b\r\n\tb"
+    event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, key="k", labels={"file": text})
+    await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
+    await scene.refuse(99, text)
+    async with scene.served() as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
+        paths = (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}", "find?id=k", "", "find?id=-a$b")
+        pages = [html.unescape((await client.get(path)).text) for path in paths]
+    assert all(page.replace("\n", "").isprintable() for page in pages)
+    assert json.dumps(text)[1:-1].replace("\x7f", "\\u007f") in pages[1]
+    assert "orbit task show --key='-a$b'" in pages[-1]
 
 
 @pytest.mark.parametrize("first", ["10:01:00", "10:15:30"])

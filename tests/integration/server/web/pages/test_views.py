@@ -274,6 +274,16 @@ async def test_controls_of_direction_reverse_nothing(
         assert json.loads(await browser.page.locator("pre").last.inner_text()) == payload
 
 
+async def test_control_characters_are_shown_as_text(node: Node, platform_dsn: DSN, api: Api) -> None:
+    text = "a\x00\x1b[2J\x7f\x85\u2028\u200b\r\n\tb"
+    task_id = (await api.submit(payload={"text": text}, labels={"file": text})).json()["task"]["task_id"]
+    async with served(node, platform_dsn) as url:
+        page = html.unescape((await api.http.get(f"{url}/find?id={task_id}&text=1")).text)
+    assert page.replace("\n", "").isprintable()
+    assert json.loads('"' + re.findall("Label file</dt><dd>(.*?)</dd>", page)[0] + '"') == text
+    assert json.loads(re.findall("<pre[^>]*>(.*?)</pre>", page, re.DOTALL)[0]) == {"text": text}
+
+
 async def test_waiting_failures_are_shown_as_such_with_their_cause_as_text(
     node: Node, platform_dsn: DSN, api: Api
 ) -> None:
