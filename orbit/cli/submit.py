@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+from datetime import UTC, datetime
 from typing import IO, Any, Final
 
 import click
@@ -14,9 +17,12 @@ from orbit.cli.watch import TASK_FIRST, check, show_result_option
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_time
 from orbit.protocol.json.values import parse_any_time, parse_time
-from orbit.sdk import OrbitClient, Task
+from orbit.sdk import OrbitClient, OrbitError, Task, TaskState
 from orbit.terminal.examples import examples
 from orbit.terminal.printer import Printer, json_option
+
+UNTAKEN_S: Final = 5.0
+"""After this time, --wait says that no worker has taken the task."""
 
 wait_option: Final = click.option(
     "--wait", "waiting", is_flag=True, help="Wait until the task is over. The exit code is 1 if it has not succeeded."
@@ -111,6 +117,35 @@ async def print_submitted(client: OrbitClient, task: Task, out: Printer, *, wait
         return
     later = "" if first in (UNSET, task.created_at) else f" to start at {first}"
     say(f"submitted {task.task_id}{later}; waiting until it is over")
-    task = await client.task(task.task_id).wait()
+    explaining = asyncio.create_task(explain_wait(client, task))
+    try:
+        task = await client.task(task.task_id).wait()
+    finally:
+        explaining.cancel()
+        await asyncio.wait({explaining})
     out(task)
     check(task)
+
+
+async def explain_wait(client: OrbitClient, task: Task) -> None:
+    """Say so if no worker takes the task. Orbit does not tell which workers there are, so this names all causes."""
+    start = parse_time(task.available_at or task.created_at, "available_at")
+    await asyncio.sleep(max(0.0, (start - datetime.now(UTC)).total_seconds()) + UNTAKEN_S)
+    with suppress(OrbitError):  # the wait itself reports what lasts
+        task = await client.get_task(task.task_id)
+        if task.state is not TaskState.WAITING or task.attempt_count:
+            return
+        queues = [one for one in (await client.list_queues()).queues if one.queue_id == task.queue_id]
+        if any(one.paused for one in queues):
+            say("no worker gets the task, because the queue is paused; to resume it, run: orbit queue resume")
+            return
+        causes = ["all such workers are busy"]
+        if task.concurrency_key:
+            causes.append("another task has its concurrency key")
+        if any(one.concurrency_limit or one.start_limit for one in queues):
+            causes.append("a limit of the queue is reached")
+        say(
+            f"no worker has taken the task yet: either no worker of this queue has the handler {task.handler}"
+            f" (version {task.handler_version}, payload version {task.payload_version}), or {', or '.join(causes)}."
+            " Check the name, and that a worker runs; this command goes on waiting"
+        )
