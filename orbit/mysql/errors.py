@@ -10,7 +10,7 @@ Only the stage decides whether a transaction may be in the database. The error n
 either the COMMIT or its answer was lost. Even after an error packet, the transaction can be durable, for example if
 syncing the binary log failed. If a transaction was certainly not committed, the error number decides what to do next.
 
-Messages contain the class, the number, the kind and a fixed text. They never contain the server's text, because it
+Messages say what has happened and what to do, with the number. They never contain the server's text, because it
 quotes row values. For the same reason, the driver's exception is never the context of these exceptions.
 
 Numbers: MySQL 8.4 Error Message Reference (server 1000-1999 and 3000-, client 2000-2999).
@@ -21,6 +21,8 @@ from __future__ import annotations
 from enum import Enum, StrEnum
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.explanations import explanation
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -89,6 +91,7 @@ _OPENING: Final[Mapping[int, Kind]] = {
 }
 
 _WORKING: Final[Mapping[int, Kind]] = {
+    1015: Kind.RECONNECT,  # cannot lock the table: innodb_read_only, as on a reader of Aurora
     1020: Kind.RETRY,  # record changed since last read
     1021: Kind.BACK_OFF,  # disk full
     1030: Kind.BACK_OFF,  # error from the storage engine
@@ -134,6 +137,7 @@ _WORKING: Final[Mapping[int, Kind]] = {
     1785: Kind.DEFECT,  # a table that MySQL cannot roll back, in a transaction with others
     1792: Kind.RECONNECT,  # read-only transaction, as some servers answer that are not the primary
     1836: Kind.RECONNECT,  # server in read-only mode
+    1874: Kind.RECONNECT,  # InnoDB in read-only mode
     1927: Kind.RECONNECT,  # connection killed
     2006: Kind.RECONNECT,  # server has gone away
     2013: Kind.RECONNECT,  # connection lost during a statement
@@ -236,11 +240,8 @@ class DatabaseError(Exception):
         self.kind = kind
         self.reason = reason
 
-    def _facts(self) -> str:
-        return f"errno={self.errno} kind={self.kind}"
-
     def __str__(self) -> str:
-        return f"{type(self).__name__} {self._facts()}" + (f" ({self.reason})" if self.reason else "")
+        return explanation(self.errno, self.kind, self.reason)
 
 
 class StatementFailed(DatabaseError):
@@ -265,12 +266,10 @@ class NotCommitted(DatabaseError):
         self.args = (errno, kind, stage, reason)
         self.stage = stage
 
-    def _facts(self) -> str:
-        return f"{super()._facts()} stage={self.stage.value}"
-
     def __str__(self) -> str:
-        # A failed connection already has a sentence for the user.
-        return self.reason if self.stage is Stage.OPENING and self.reason else super().__str__()
+        # A failed connection already has a sentence for the user. With RETRY, none was tried.
+        explained = self.stage is Stage.OPENING and self.reason and self.kind is not Kind.RETRY
+        return self.reason if explained else super().__str__()
 
 
 class CommitUnconfirmed(DatabaseError):
@@ -285,8 +284,9 @@ class CommitUnconfirmed(DatabaseError):
         self.args = (errno, connection_id)
         self.connection_id = connection_id
 
-    def _facts(self) -> str:
-        return f"{super()._facts()} connection={self.connection_id}"
+    def __str__(self) -> str:
+        connection = f"it was sent on connection {self.connection_id}" if self.connection_id else ""
+        return explanation(self.errno, self.kind, connection)
 
 
 def unconfirmed_behind(error: BaseException) -> CommitUnconfirmed | None:
@@ -301,3 +301,8 @@ def unconfirmed_behind(error: BaseException) -> CommitUnconfirmed | None:
             return seen
         seen = seen.__cause__ or seen.__context__
     return None
+
+
+def log_fields(error: DatabaseError) -> dict[str, str | int | None]:
+    """Return what a line of a node's log says about an error: names for programs, and `reason` for people."""
+    return {"error": type(error).__name__, "errno": error.errno, "kind": error.kind, "reason": str(error)}

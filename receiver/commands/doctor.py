@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 _GRANTS: Final = Statement("SHOW GRANTS")
+_ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT CURRENT_ROLE()")
 
 
@@ -167,7 +169,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                     todo = advice.for_problem(problem)
                     yield Check(state=State.FAILED, check=name, detail=str(problem), advice=todo)
             except DatabaseError as error:
-                yield Check(state=State.FAILED, check=name, detail=str(error), advice=_about(error, dsn))
+                yield Check(state=State.FAILED, check=name, detail=str(error), advice=await _about(error, lane))
                 if name == "server and tables":
                     return
             else:
@@ -208,11 +210,13 @@ async def _handler(lane: Lane) -> AsyncIterator[Check]:
         yield Check(state=State.FAILED, check="your function", detail=str(error))
 
 
-def _about(error: DatabaseError, dsn: DSN) -> str | UnsetType:
+async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
     if error.kind is Kind.UNCONFIRMED:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
-        return f"as an administrator, run: GRANT SELECT, INSERT, UPDATE ON `{dsn.database}`.* TO the account"
+        with suppress(DatabaseError):
+            ((database, account),) = await lane.read(lambda tx: tx.fetch(_ACCOUNT), budget_s=CALL_S)
+            return advice.grant(database, account)
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
     # The message already says what to do if there is no connection.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind
+from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import CannotListen
@@ -52,15 +52,12 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     `variable` has the DSN of the database that was used.
     """
     if isinstance(error, DatabaseError):
-        if str(error) == error.reason:  # it already says what to do
-            return f"{error} (the database in {variable})"
         if error.errno == NO_SUCH_TABLE:
             return (
                 f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
-        hint = "; check account, privileges, TLS and the server's settings" if error.kind is Kind.CONFIGURATION else ""
-        return f"{error}, from the database in {variable}{hint}"
+        return f"{error} (the database in {variable})"
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         look_at = _HINTS.get(error.code)
         # For a refused credential, it names the permission that is missing.

@@ -81,7 +81,7 @@ class Health:
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
         if not self.outage:
-            facts = {"errno": failure.errno, "kind": str(failure.kind), "reason": failure.reason or None}
+            facts = {"errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}
             _log.warning("database unavailable", **facts, paused=True)
             self._begin_outage()
 

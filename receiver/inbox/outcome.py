@@ -176,4 +176,4 @@ class Undecided(Exception):
 def facts_of(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
     """Return what a line of the log says about a failure of the database."""
     name = type(failure).__name__
-    return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": failure.reason or None}
+    return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}

@@ -262,7 +262,7 @@ class InboxQueue:
 
     def _failed(self, group: list[Entry], calls: Calls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
-            facts = {"errno": error.errno, "connection_id": error.connection_id}
+            facts = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
             rows = [{"event_id": one.event.event_id, "task_id": one.event.task_id, **facts} for one in group]
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:

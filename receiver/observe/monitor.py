@@ -9,7 +9,7 @@ from importlib.metadata import version
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import BUDGET_SPENT, DatabaseError, Kind
+from orbit.mysql.errors import BUDGET_SPENT, DatabaseError
 from orbit.runtime import metrics
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
@@ -45,12 +45,6 @@ LOOK_UP: Final = 64
 
 COUNT_EVERY_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""
-
-_PROBLEMS: Final = {
-    Kind.BACK_OFF: "the server is overloaded, or has no space",
-    Kind.CONFIGURATION: "the account lacks a privilege, or a setting of the server is wrong",
-    Kind.DEFECT: "a table or a column is missing",
-}
 
 
 class Monitor:
@@ -139,8 +133,7 @@ class Monitor:
         except DatabaseError as error:
             if error.reason == BUDGET_SPENT:
                 return f"no answer within {ANSWER_S:.0f} s"
-            number = "" if error.errno is None else f" (error {error.errno})"
-            return error.reason or _PROBLEMS.get(error.kind, "no answer") + number
+            return str(error)
         return None
 
     async def _count(self) -> int | None:

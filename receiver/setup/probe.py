@@ -68,7 +68,7 @@ class Probe:
                 with suppress(EventRefused):
                     await self.store.apply(in_doubt)
         except (NotCommitted, CommitUnconfirmed) as error:
-            facts = {"errno": error.errno, "kind": str(error.kind), "reason": error.reason or None}
+            facts = {"errno": error.errno, "kind": str(error.kind), "reason": str(error)}
             _log.warning("database still unavailable", **facts, probes=probes)
         except DatabaseRefused as error:
             _log.error("database refused", reason=str(error), probes=probes)

@@ -17,15 +17,13 @@ from pymysql.constants import CR
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
-from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
+from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
 from orbit.mysql.dsn import DSN, is_socket
 from orbit.network.connect import connect as connect_tcp
 from orbit.network.failure import explain
 
 CONNECT_S: Final = 10
 IDLE_S: Final = 60
-
-_READ_ONLY: Final = "SELECT @@GLOBAL.read_only"
 
 
 class CannotConnect(pymysql.OperationalError):  # type: ignore[misc]  # - the driver ships no types
@@ -69,12 +67,12 @@ def connect(
                 read_timeout=answer_s,
                 write_timeout=answer_s,
             )
-            _settle(connection, settings, autocommit=autocommit)
+            version = _settle(connection, settings, autocommit=autocommit)
         except pymysql.OperationalError:
             if last:
                 raise
             continue
-        if last or not _read_only(connection):
+        if last or not _read_only(connection, version):
             return connection
         connection.close()
     raise AssertionError("a DSN has at least one host")
@@ -82,7 +80,8 @@ def connect(
 
 def _settle(
     connection: pymysql.Connection[pymysql.cursors.Cursor], settings: Callable[[str], str], *, autocommit: bool
-) -> None:
+) -> str:
+    """Set up the session, and return the server's version."""
     try:
         with connection.cursor() as cursor:
             version = connection.get_server_info()
@@ -94,6 +93,7 @@ def _settle(
     except BaseException:
         connection.close()
         raise
+    return str(version)
 
 
 def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymysql.cursors.Cursor]:
@@ -127,7 +127,7 @@ async def _open(host: str, port: int) -> socket.socket:
             return link.dup()
 
 
-def _read_only(connection: pymysql.Connection[pymysql.cursors.Cursor]) -> bool:
+def _read_only(connection: pymysql.Connection[pymysql.cursors.Cursor], version: str) -> bool:
     with connection.cursor() as cursor:
-        cursor.execute(_READ_ONLY)
+        cursor.execute(read_only_statement(version))
         return bool(cursor.fetchone() != (0,))

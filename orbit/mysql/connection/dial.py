@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.driver import Connection, Refused, errno_of
-from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
+from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions, is_socket
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage, classify
+from orbit.mysql.explanations import READ_ONLY
 from orbit.network.failure import CERTIFICATE_PROBLEMS, Problem
 from orbit.network.failure import explain as explain_connection
 from orbit.network.trust import show, trusted
@@ -20,8 +21,6 @@ from orbit.network.trust import show, trusted
 if TYPE_CHECKING:
     from orbit.mysql.connection.hosts import Hosts
     from orbit.mysql.times import LaneTimes
-
-_FACTS: Final = b"SELECT @@GLOBAL.read_only, @@GLOBAL.super_read_only"
 
 
 def ssl_context(options: SSLOptions) -> ssl.SSLContext | None:
@@ -144,8 +143,8 @@ class Dialer:
             raise Refused("the session did not accept NO_BACKSLASH_ESCAPES")
         if len(self._dsn.hosts) == 1:
             return
-        result = await connection.send(_FACTS)
-        if result.rows != ((0, 0),):
+        result = await connection.send(read_only_statement(version).encode())
+        if result.rows != ((0,),):
             raise _ReadOnly
 
 
@@ -186,10 +185,11 @@ def explain(error: Exception, address: str) -> NotCommitted:
         case Refused():
             return NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, str(error))
         case _ReadOnly():
-            return NotCommitted(errno, Kind.RECONNECT, Stage.OPENING, "the server is read-only")
+            return NotCommitted(errno, Kind.RECONNECT, Stage.OPENING, f"{address}: {READ_ONLY}")
         case RuntimeError():
             # The driver raises this if the library `cryptography` (its extra `rsa`) is missing.
-            return NotCommitted(errno, Kind.CONFIGURATION, Stage.OPENING, "the driver cannot log in")
+            reason = "the driver cannot log in; install the package cryptography, or use TLS"
+            return NotCommitted(errno, Kind.CONFIGURATION, Stage.OPENING, reason)
     if errno in _LOGIN:
         reason = f"{address}: {_LOGIN[errno]} (error {errno}); check the DSN"
         return NotCommitted(errno, classify(Stage.OPENING, errno), Stage.OPENING, reason)

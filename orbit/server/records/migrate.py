@@ -27,7 +27,8 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.mysql.connection.blocking import CannotConnect, connect
 from orbit.mysql.dsn import DSN
-from orbit.mysql.errors import NotCommitted
+from orbit.mysql.errors import NotCommitted, Stage, classify
+from orbit.mysql.explanations import explanation
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -132,7 +133,7 @@ def migrate(
         origin = error.orig if isinstance(error, DBAPIError) else error
         if isinstance(origin, CannotConnect):
             raise MigrationError(str(origin)) from None
-        raise MigrationError(f"the database refused: {_describe(origin)}") from None
+        raise MigrationError(_describe(origin)) from None
     finally:
         engine.dispose()
 
@@ -195,4 +196,5 @@ def _sees_nodes(connection: Connection) -> bool:
 
 def _describe(origin: BaseException | None) -> str:
     errno = origin.args[0] if origin is not None and origin.args else None
-    return f"{type(origin).__name__} {errno if isinstance(errno, int) else ''}".rstrip()
+    number = errno if isinstance(errno, int) else None
+    return explanation(number, classify(Stage.WORKING, number))

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.runtime.logs import get_logger
 from orbit.runtime.signals import Signal
 from orbit.server.decide.delivery import Step, lease_over
@@ -67,7 +67,7 @@ class Sweeper:
             except DatabaseError as error:
                 # Log only once for each outage, because there are several passes each second.
                 if not self._failing:
-                    _log.warning("sweeper failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+                    _log.warning("sweeper failed", **log_fields(error))
                 self._failing = True
             else:
                 if self._failing:
@@ -143,6 +143,6 @@ async def forget(retention: Retention, *, every_s: float = FORGET_EVERY_S) -> No
         try:
             await retention.run_once()
         except DatabaseError as error:
-            _log.warning("removal of old tasks failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            _log.warning("removal of old tasks failed", **log_fields(error))
         if removed := retention.removed.total() - before:
             _log.info("old tasks removed", rows=removed)

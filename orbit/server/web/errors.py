@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
-from orbit.mysql.errors import CommitUnconfirmed, DatabaseError
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, log_fields
 from orbit.protocol.errors import HTTP_STATUS, ApiError, ErrorCode, ProtocolError
 from orbit.protocol.http.tasks import ErrorBody, to_json
 from orbit.protocol.json.values import new_id
@@ -65,12 +65,16 @@ def refusal(error: Exception, request_id: str) -> ApiError:
     if isinstance(error, ClientDisconnect):
         return ApiError(ErrorCode.INVALID_ARGUMENT, "the request ended early")
     if isinstance(error, CommitUnconfirmed):
-        _log.error("commit unconfirmed", request_id=request_id, errno=error.errno, connection=error.connection_id)
+        _log.error(
+            "commit unconfirmed",
+            request_id=request_id,
+            errno=error.errno,
+            connection=error.connection_id,
+            reason=str(error),
+        )
         return ApiError(ErrorCode.UNAVAILABLE, UNKNOWN_OUTCOME)
     if isinstance(error, DatabaseError):
-        _log.error(
-            "database failed", request_id=request_id, error=type(error).__name__, errno=error.errno, kind=error.kind
-        )
+        _log.error("database failed", request_id=request_id, **log_fields(error))
         if error.kind.passes:
             return ApiError(ErrorCode.UNAVAILABLE, NOTHING_CHANGED)
     else:

@@ -82,7 +82,7 @@ async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(bench: Lane
     assert errno == 1213
     survivor = "y" if victim == "x" else "x"
     failures = [ending for ending in endings if ending is not None]
-    assert [str(failure) for failure in failures] == ["NotCommitted errno=1213 kind=retry stage=working"]
+    assert [(type(one), one.errno, one.kind) for one in failures] == [(NotCommitted, 1213, Kind.RETRY)]
     assert await bench.sql("SELECT id, v FROM t ORDER BY id") == [(f"by-{survivor}", 0), ("x", 1), ("y", 1)]
 
 

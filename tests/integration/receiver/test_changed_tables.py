@@ -86,7 +86,7 @@ async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it
         (refused, *_) = await process.logged(message("database refused"), count=2)
         assert refused["reason"] == reason
         (failed, *_) = await process.logged(outcome("unavailable"))
-        assert (failed["reason"], failed["paused"]) == (reason, True)
+        assert (reason in failed["reason"], failed["paused"]) == (True, True)
         # Nothing is taken a second time while the key is there.
         rows = await deliveries(platform_dsn, subscription_id)
         assert {row["attempts"] for row in rows} <= {0, 1}

@@ -54,6 +54,7 @@ OPENING = {
 }
 # errno: (kind, the connection is still good for a ROLLBACK)
 WORKING = {
+    1015: (_RECONNECT, False),
     1020: (_RETRY, True),
     1021: (_BACK_OFF, True),
     1030: (_BACK_OFF, True),
@@ -97,6 +98,7 @@ WORKING = {
     1785: (_DEFECT, True),
     1792: (_RECONNECT, False),
     1836: (_RECONNECT, False),
+    1874: (_RECONNECT, False),
     1927: (_RECONNECT, False),
     2006: (_RECONNECT, False),
     2013: (_RECONNECT, False),
@@ -178,23 +180,17 @@ def test_kinds_that_pass_by_themselves() -> None:
 @pytest.mark.parametrize(
     ("error", "text"),
     [
-        (StatementFailed(1213, _RETRY), "StatementFailed errno=1213 kind=retry"),
-        (DuplicateKey(), "DuplicateKey errno=1062 kind=data"),
-        (
-            NotCommitted(1045, Kind.CONFIGURATION, Stage.OPENING),
-            "NotCommitted errno=1045 kind=configuration stage=opening",
-        ),
-        (
-            NotCommitted(None, _RECONNECT, Stage.WORKING, "no answer in time"),
-            "NotCommitted errno=None kind=reconnect stage=working (no answer in time)",
-        ),
+        (StatementFailed(1213, _RETRY), "deadlock (error 1213)"),
+        (DuplicateKey(), "error 1062"),
+        (NotCommitted(1226, _BACK_OFF, Stage.OPENING), "MAX_USER_CONNECTIONS"),
+        (NotCommitted(None, _RECONNECT, Stage.WORKING, "no answer in time"), "no answer in time"),
         (NotCommitted(2003, _RECONNECT, Stage.OPENING, "cannot connect to db.test:1"), "cannot connect to db.test:1"),
-        (CommitUnconfirmed(2013, 42), "CommitUnconfirmed errno=2013 kind=unconfirmed connection=42"),
+        (CommitUnconfirmed(2013, 42), "connection 42"),
     ],
 )
-def test_an_error_says_class_number_kind_and_survives_pickling(error: DatabaseError, text: str) -> None:
-    assert str(error) == text
-    assert str(pickle.loads(pickle.dumps(error))) == text
+def test_an_error_says_its_cause_and_survives_pickling(error: DatabaseError, text: str) -> None:
+    assert text in str(error)
+    assert str(pickle.loads(pickle.dumps(error))) == str(error)
 
 
 async def test_an_unconfirmed_commit_is_found_behind_what_had_to_pass_on() -> None:

@@ -378,7 +378,7 @@ async def test_closing_cancels_what_takes_longer_than_it_may() -> None:
         await commits.close(within_s=0.01)
     ended = await asyncio.gather(*first, *waiting, return_exceptions=True)
     assert [str(one) for one in ended] == [
-        "NotCommitted errno=None kind=retry stage=working (the group was cancelled)"
+        str(NotCommitted(None, Kind.RETRY, Stage.WORKING, "the group was cancelled"))
     ] * 3
     assert pool.committed == []
 

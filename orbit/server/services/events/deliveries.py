@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Raw
 
-from orbit.mysql.errors import CommitUnconfirmed, DatabaseError
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, log_fields
 from orbit.protocol.events.frames import Ack, Delivery, Held, Proof, Release, Released, Renew
 from orbit.protocol.events.leases import SetAck
 from orbit.protocol.events.verdicts import Refusals, Verdict, Verdicts
@@ -217,7 +217,7 @@ async def release_unsent(platform: Platform, subscription_id: str, proofs: Seque
     try:
         await _settle(platform, subscription_id, proofs, partial(decide.release, unsent), unsent=True)
     except DatabaseError as error:
-        _log.warning("unsent deliveries stay leased", error=type(error).__name__, errno=error.errno, kind=error.kind)
+        _log.warning("unsent deliveries stay leased", **log_fields(error))
 
 
 async def _lock(tx: Transaction, proofs: Sequence[Proof], *, unsent: bool = False) -> dict[str, Facts]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.errors import DatabaseError, Kind, NotCommitted, Stage, classify_application
+from orbit.mysql.errors import DatabaseError, Kind, NotCommitted, Stage, classify_application, log_fields
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.schedules import Overlap
 from orbit.protocol.http.tasks import OVER, SubmitTask
@@ -42,6 +42,7 @@ _BATCH: Final = 250
 _BATCH_BYTES: Final = 1024 * 1024
 _SIDE_BY_SIDE: Final = 2
 """The database writes one batch while this process prepares another."""
+_LAST_ERROR_LENGTH: Final = 255
 _NO_FAULT_OF_A_ROW: Final = frozenset({Kind.RETRY, Kind.RECONNECT, Kind.UNCONFIRMED})
 _REST_S: Final = 3_600.0
 _LOCKED_S: Final = 0.25
@@ -140,9 +141,9 @@ async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequenc
     except DatabaseError as error:
         met.outage = error if _is_outage(error) else met.outage
         if met.outage or error.errno is None or error.kind in _NO_FAULT_OF_A_ROW:
-            _log.warning("schedules delayed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            _log.warning("schedules delayed", **log_fields(error))
             return 0
-        reason = f"the database refused the task with error {error.errno}"
+        reason = f"the task was not stored: {error}"[:_LAST_ERROR_LENGTH]
     except InvalidValue as error:
         reason = str(error)
     except Exception as error:  # noqa: BLE001 - it must not stop other schedules; its text could show a payload

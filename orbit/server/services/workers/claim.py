@@ -46,7 +46,7 @@ async def claim(platform: Platform, session: Session, known: Callable[[], Situat
             followed=False,
         )
     except CommitUnconfirmed as error:
-        _log.warning("claim unconfirmed", errno=error.errno, connection=error.connection_id)
+        _log.warning("claim unconfirmed", errno=error.errno, connection=error.connection_id, reason=str(error))
         return Claimed(then=Next.SOON, unconfirmed=True)
     assert isinstance(claimed, Claimed), "the verdict for a claim"
     return claimed

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.errors import DatabaseError, Kind
+from orbit.mysql.errors import DatabaseError, Kind, log_fields
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.runtime.logs import get_logger
 from orbit.server.decide import attempt as decide
@@ -80,7 +80,7 @@ async def _end_one(
         if error.kind not in {Kind.DATA, Kind.DEFECT}:
             raise
         # If one row cannot be changed, continue with the others.
-        _log.error("cannot end", names=" ".join(names[1:]), error=type(error).__name__, errno=error.errno)
+        _log.error("cannot end", names=" ".join(names[1:]), **log_fields(error))
         refused.add(names)
         return False
 

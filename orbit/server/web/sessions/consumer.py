@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from msgspec import Raw
 
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
 from orbit.protocol.events.leases import DeliverySet, SetAck
@@ -192,7 +192,7 @@ class Consumer:
         try:
             leased = [delivery] if confirmed else await deliveries.confirmed(self._platform, [delivery])
         except DatabaseError as error:
-            _log.warning("lease unconfirmed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            _log.warning("lease unconfirmed", **log_fields(error))
             self._release_unsent()
             return
         self._window_left -= len(leased)
@@ -233,7 +233,7 @@ class Consumer:
                     retry_room=room,
                 )
             except DatabaseError as error:
-                _log.warning("claim failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+                _log.warning("claim failed", **log_fields(error))
                 self._release_unsent()  # an unconfirmed COMMIT may have leased them
                 return False
             self._more, self._window_left = claimed.more, claimed.window_left

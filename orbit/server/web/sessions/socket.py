@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starlette.websockets import WebSocketDisconnect, WebSocketDisconnected
 
-from orbit.mysql.errors import CommitUnconfirmed, DatabaseError
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, log_fields
 from orbit.protocol.errors import ApiError, ErrorCode, ProtocolError
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.json.values import new_id
@@ -332,7 +332,7 @@ def _refusal(error: ApiError | DatabaseError) -> ApiError:
     """Convert an exception into an error for the client, which must repeat a request with an unknown outcome."""
     if isinstance(error, ApiError):
         return error
-    _log.warning("request failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+    _log.warning("request failed", **log_fields(error))
     unknown = isinstance(error, CommitUnconfirmed)
     if unknown or error.kind.passes:
         return ApiError(ErrorCode.UNAVAILABLE, OUTCOME_UNKNOWN if unknown else NOT_DONE)

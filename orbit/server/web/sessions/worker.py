@@ -15,7 +15,7 @@ import asyncio
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Finish
 from orbit.protocol.worker.frames import Capacity
@@ -194,7 +194,7 @@ class Worker:
                 return await self._look_and_push(push)
         except DatabaseError as error:
             # An unconfirmed COMMIT may have assigned tasks. They are assigned again, or their leases end.
-            _log.warning("claim failed", error=type(error).__name__, errno=error.errno, kind=error.kind)
+            _log.warning("claim failed", **log_fields(error))
             self._carried = None
             return Next.LATER
 

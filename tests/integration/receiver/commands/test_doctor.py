@@ -11,6 +11,7 @@ from receiver.inbox.store import Store
 from receiver.settings import load, load_consume
 from receiver.testing import make_event
 from tests.support.database import admin
+from tests.support.database.admin import session
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import cancelled_task
 
@@ -54,7 +55,7 @@ async def test_several_problems_are_found_at_once(receiver: Bench, variables: di
         ("warning", "COMMIT"),
     ]
     assert problems[2][2] == "receiver_inbox unique key is (event_sha256), needed: none such"
-    assert "errno=1142" in problems[3][2]
+    assert "error 1142" in problems[3][2]
 
     del variables["ORBIT_URL"]
     (settings, *others) = await found(variables)
@@ -64,6 +65,23 @@ async def test_several_problems_are_found_at_once(receiver: Bench, variables: di
         ("failed", "storing an event"),
         ("warning", "COMMIT"),
     ]
+
+
+async def test_the_advised_grant_can_be_pasted(receiver: Bench, variables: dict[str, str]) -> None:
+    run = receiver.dsns.run
+    await receiver.sql(f"REVOKE UPDATE ON `{run.database}`.* FROM %s@'%%'", run.user)
+    (check,) = [one async for one in diagnose(variables) if one.check == "storing an event"]
+    await receiver.sql(check.advice.partition("run: ")[2])
+    assert {state for state, name, _ in await found(variables) if name == "storing an event"} == {"ok"}
+
+
+async def test_an_account_without_free_connections_learns_of_its_limit(receiver: Bench, variables: dict[str, str]):
+    run = receiver.dsns.run
+    await receiver.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 1", run.user)
+    async with session(run):
+        (detail,) = [detail for _, name, detail in await found(variables) if name == "server and tables"]
+    assert "(error 1226)" in detail
+    assert "MAX_USER_CONNECTIONS" in detail
 
 
 async def test_a_refused_credential_needs_a_new_one(variables: dict[str, str]) -> None:

@@ -71,7 +71,7 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
 
         await receiver.sql("RENAME TABLE receiver_inbox TO elsewhere")
         answer = await eventually(lambda: client.get("/readyz"), lambda answer: answer.status_code != 200)
-        assert answer.json()["checks"]["database"] == "a table or a column is missing (error 1146)"
+        assert answer.json()["checks"]["database"].startswith("a table or a column is missing (error 1146)")
         assert (await client.get("/livez")).status_code == 200
 
         await cancelled_task(api)

@@ -164,5 +164,5 @@ async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
             await receiver.sql("RENAME TABLE elsewhere TO receiver_quarantine")
             keeper.keep(*facts(2))
     assert [(line["event"], line["event_id"]) for line in lines] == [("refused event not kept", an_id(1))]
-    assert "errno=1146" in lines[0]["reason"]
+    assert "error 1146" in lines[0]["reason"]
     assert (await states(opened(receiver))).keys() == {an_id(2, kind="d")}

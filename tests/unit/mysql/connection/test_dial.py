@@ -67,7 +67,12 @@ def _unreachable(cause: Exception) -> OperationalError:
         ),
         (OperationalError(1040, "Too many connections"), 1040, Kind.BACK_OFF, ""),
         (OperationalError(2013, "Lost connection"), 2013, Kind.RECONNECT, ""),
-        (RuntimeError("'cryptography' package is required"), None, Kind.CONFIGURATION, "the driver cannot log in"),
+        (
+            RuntimeError("'cryptography' package is required"),
+            None,
+            Kind.CONFIGURATION,
+            "the driver cannot log in; install the package cryptography, or use TLS",
+        ),
         (OperationalError("caching sha2: Unknown packet"), None, Kind.RECONNECT, ""),
         (InternalError("Packet sequence number wrong - got 1 expected 2"), None, Kind.RECONNECT, ""),
     ],

@@ -70,7 +70,7 @@ async def test_a_stored_event_is_acknowledged_and_has_one_line(answers, word):
         (
             TOO_LONG,
             "invalid",
-            {"failure": "NotCommitted", "errno": 1406, "kind": "data", "reason": None, "paused": False},
+            {"failure": "NotCommitted", "errno": 1406, "kind": "data", "reason": str(TOO_LONG), "paused": False},
         ),
     ],
 )
@@ -118,7 +118,7 @@ async def test_a_database_that_cannot_be_used_pauses_the_consumer(answers, word,
     rig, last = Rig(*answers), answers[-1]
     ending, lines = await rig.handle()
     assert (type(ending), ending.started, rig.queue.health.outage) == (Unavailable, started, True)
-    facts = {"failure": "NotCommitted", "errno": last.errno, "kind": last.kind, "reason": None, "paused": True}
+    facts = {"failure": "NotCommitted", "errno": last.errno, "kind": last.kind, "reason": str(last), "paused": True}
     assert lines == [{"event": f"event {word}", "log_level": "warning", "outcome": word, **WHO, **facts}]
 
 
