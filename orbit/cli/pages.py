@@ -56,6 +56,6 @@ def print_list(
                 if page.next is UNSET:
                     return
                 place = page.next
-        say(f"there are more entries; to continue, use {option('--after', place)}")
+        say(f"there are more entries; to continue, use {option('--after', str(place))}")
 
     run(work)
