@@ -127,6 +127,6 @@ async def test_a_start_is_refused_while_commits_stand_still(
             await cancelled_task(api)
             async with ReceiverProcess("consume", variables=variables) as process:
                 assert await process.ended() == (1, "")
-            assert process.noise[-1].startswith("error: CommitUnconfirmed")
+            assert process.noise[-1].startswith("error: the database did not confirm a COMMIT")
             rows = await until_deliveries(platform_dsn, subscription_id, lambda rows: len(rows) == 2)
             assert [(row["state"], row["attempts"]) for row in rows] == [("ACKED", 1), ("PENDING", 0)]
