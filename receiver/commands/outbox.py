@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _OPEN: Final = (State.REFUSED, State.WAITING)
 _keys: Final = click.argument("keys", metavar="KEY...", nargs=-1)
-_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks.")
+_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks, except those of other queues.")
 
 
 @click.group()
@@ -58,15 +59,15 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
 @outbox.command(epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"))
 @_keys
 @_all
+@click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
 @with_settings(load)
-async def retry(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
+async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to_this_queue: bool) -> None:
     """Let refused tasks wait again.
 
-    A running receiver then submits them. A task that was refused because it names no queue gets the queue of this
-    command's credentials.
+    A running receiver then submits them.
     """
     async with _opened(settings) as rows:
-        await _decide(rows, rows.retry, "retried", keys, everything=everything)
+        await _decide(rows, partial(rows.retry, to_this_queue=to_this_queue), "retried", keys, everything=everything)
 
 
 @outbox.command(epilog=examples("receiver outbox discard order-17"))
@@ -76,7 +77,8 @@ async def retry(settings: Settings, keys: Sequence[str], *, everything: bool) ->
 async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
     """Give up tasks that are not submitted.
 
-    Their keys become free in the outbox, so that your application can write corrected tasks.
+    Their keys become free in the outbox, so that your application can write corrected tasks. A key that Orbit
+    already has with other content stays taken there.
     """
     async with _opened(settings) as rows:
         if any(one.state == State.WAITING for one in await rows.keyed(*keys)):
@@ -97,7 +99,8 @@ async def resubmit(settings: Settings) -> None:
 
 def members_of(entry: Entry) -> Members:
     """Return what is printed of a row."""
-    values = entry._asdict() | {"created_at": format_time(entry.created_at), "due_at": None}
+    values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
+    del values["due_at"], values["chosen_queue_id"]
     return {name: word(value) for name, value in values.items() if value}
 
 
@@ -120,11 +123,11 @@ async def _decide(
 ) -> None:
     if bool(keys) == everything:
         raise click.UsageError("give either KEY or --all")
-    named = [one for one in await rows.keyed(*keys) if one.state in _OPEN]
+    named = [one for one in await rows.own(await rows.keyed(*keys)) if one.state in _OPEN]
     count = await change(named)
     if everything:
         async for page in rows.pages(State.REFUSED, before=await rows.now()):  # they can be refused again meanwhile
-            count += await change(page)
+            count += await change(await rows.own(page))
     write_lines(f"{done}={count}")
     if unknown := sorted(set(keys) - {one.key for one in named}):
-        fail(f"no refused or waiting task has the key {printable(', '.join(unknown))}", FAILURE)
+        fail(f"no refused or waiting task of this queue has the key {printable(', '.join(unknown))}", FAILURE)

@@ -16,7 +16,6 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
-from receiver.outbox.outcome import State
 from receiver.outbox.rows import Outbox
 from receiver.repair.loss.gone import Gone
 from receiver.repair.prune.horizon import read_horizon
@@ -57,7 +56,7 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     It first asks Orbit, and keeps every event that can still be delivered or retried. With --tasks, it only removes
     tasks that Orbit has removed too (see orbit-admin queue retention).
 
-    It also deletes old rows of the outbox that were submitted or discarded, which needs the privilege DELETE.
+    It also deletes old rows of the outbox that are discarded or have a result, which needs the privilege DELETE.
 
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
     """
@@ -70,9 +69,10 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_exposure(dsn, variable)
+    # First, because a row of the outbox stays unless its task has a view.
+    sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
     would = "would_remove" if dry_run else "removed"
-    sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     more = "" if sent is None else f" {would}_outbox_rows={sent}"
     if whole_tasks:
         write_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}{more}")
@@ -114,7 +114,7 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
             return None
         count = 0
         try:
-            async for page in rows.pages(State.SUBMITTED, State.DISCARDED, before=await rows.now() - older_than):
+            async for page in rows.done(await rows.now() - older_than):
                 count += len(page) if dry_run else await remover.remove(page)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:

@@ -137,7 +137,9 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
 async def _in_outbox(settings: Settings, key: str) -> Entry | None:
     """Return the row with this key. If it was written with and without a queue, prefer one that is not submitted."""
     async with Lane(settings.dsn, name="receiver-look") as lane:
-        rows = await Outbox(lane, settings.credentials.queue_id).keyed(key)
+        outbox = Outbox(lane, settings.credentials.queue_id)
+        rows = await outbox.keyed(key)
+        rows = await outbox.own(rows) or rows
     return min(rows, key=lambda one: one.state == Sending.SUBMITTED, default=None)
 
 

@@ -22,9 +22,11 @@ from pymysql.constants import FIELD_TYPE
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.django.config import alias
+from receiver.django.outbox import NoTransaction
 from receiver.handler.call import AT_BEGIN
 from receiver.handler.dbapi import INSIDE, Cursor
 from receiver.handler.guard import NotAllowed
+from receiver.handler.mistakes import Kind, Mistake
 from receiver.handler.threads import close_django_connections
 from receiver.handler.transaction import CURRENT
 
@@ -104,6 +106,7 @@ class _Loan:
 
 def _run_hooks(hooks: Iterable[tuple[object, Callable[[], object], bool]]) -> None:
     """Run the `on_commit` functions of one call. As in Django, an error skips the rest, unless it is `robust`."""
+    call = CURRENT.get()
     _LOAN.set(None)
     CURRENT.set(None)
     for _, function, robust in hooks:
@@ -111,6 +114,8 @@ def _run_hooks(hooks: Iterable[tuple[object, Callable[[], object], bool]]) -> No
             function()
         except BaseException as error:  # noqa: BLE001 - the event is committed, and other events' functions must run
             _log.error("on_commit callback failed", reason=f"{class_name(error)} at {line_of(error)}", **details(error))
+            if call is not None and isinstance(error, NoTransaction):
+                call.report(Mistake(Kind.LATE_TASK, line_of(error)))
             if not robust:
                 return
 

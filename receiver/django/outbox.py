@@ -24,6 +24,16 @@ __all__ = ["submit"]
 _INSERT: Final = compile_statement(INSERT)
 
 
+class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
+    """A task was not written, because it would not have been committed together with any rows."""
+
+
+def refuse_statements_in_atomic() -> None:
+    """Django cannot execute the statement of `outbox.task`, and another connection would not be part of the block."""
+    if connections[alias()].in_atomic_block:
+        raise TypeError("inside Django's atomic, call receiver.django.outbox.submit instead of receiver.outbox.task")
+
+
 def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> None:
     """Write a task into the outbox, inside `atomic` or a handler. The arguments are those of `receiver.outbox.task`.
 
@@ -35,8 +45,9 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
     if connection.vendor != "mysql":
         raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
     if not connection.in_atomic_block and connection.get_autocommit():
-        raise TransactionManagementError(
-            f"outbox.submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows"
+        raise NoTransaction(
+            f"outbox.submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
+            " and not in on_commit"
         )
     values = {**_INSERT.constants, **row}
     try:

@@ -21,6 +21,30 @@ class Kind(StrEnum):
 
     OUTSIDE_WRITE = "outside_write"
     LATE_WRITE = "late_write"
+    LATE_TASK = "late_task"
+    SECOND_NAME = "second_name"
+
+
+_TEXTS: Final = {
+    Kind.OUTSIDE_WRITE: (
+        "Your handler writes through another connection",
+        "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
+        f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.',
+    ),
+    Kind.LATE_WRITE: (
+        "Your handler used its transaction after it had returned,",
+        "The result is stored without this write. Await every task, and join every thread, before you return.",
+    ),
+    Kind.LATE_TASK: (
+        "Your handler calls outbox.submit after its COMMIT,",
+        "The result is stored without this task. Call outbox.submit in the handler itself, and not in on_commit.",
+    ),
+    Kind.SECOND_NAME: (
+        "A receiver with another name, on the same queue and database, also uses your handler",
+        "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"
+        " RECEIVER_NAME, and a receiver for another purpose needs its own RECEIVER_HANDLER.",
+    ),
+}
 
 
 class Mistake(NamedTuple):
@@ -32,19 +56,12 @@ class Mistake(NamedTuple):
     @property
     def title(self) -> str:
         """What has happened, and where."""
-        if self.kind is Kind.OUTSIDE_WRITE:
-            return f"Your handler writes through another connection at {self.line}"
-        return f"Your handler used its transaction after it had returned, at {self.line}"
+        return f"{_TEXTS[self.kind][0]} at {self.line}"
 
     @property
     def advice(self) -> str:
         """What this means for the user's rows, and what to do."""
-        if self.kind is Kind.OUTSIDE_WRITE:
-            return (
-                "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
-                f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.'
-            )
-        return "The result is stored without this write. Await every task, and join every thread, before you return."
+        return _TEXTS[self.kind][1]
 
 
 class Mistakes:

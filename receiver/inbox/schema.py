@@ -121,6 +121,7 @@ receiver_outbox: Final = Table(
     Column("request_sha256", String(64), nullable=False, comment="请求内容的 SHA-256，用来识别同键不同内容"),
     Column("trace", String(568), nullable=True, comment="写入时的 W3C 追踪上下文，没有时为 NULL"),
     Column("state", String(16), nullable=False, comment="本行的状态：waiting、submitted、refused 或 discarded"),
+    _id("chosen_queue_id", nullable=True, comment="未指定队列的任务实际发往的队列，尚未确定时为 NULL"),
     _id("task_id", nullable=True, comment="平台给出的任务标识，尚未提交时为 NULL"),
     Column("reason", String(500), nullable=True, comment="最近一次未能提交的原因，不含任务内容"),
     _time("created_at", comment="写入或由人重试的时间，数据库时钟的 UTC"),
@@ -168,7 +169,7 @@ def outbox_advice(error: BaseException) -> str:
         case (1048, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: give each task its own key"
         case (1146, str(message)) if f".{receiver_outbox.name}'" in message:
-            return "the database has no outbox: use the receiver's database, and run `receiver migrate`"
+            return "the database has no outbox: use the receiver's database, and run `receiver migrate` or Django's migrate"
     return ""
 
 

@@ -225,7 +225,7 @@ def _unsent(outbox: Summary | None) -> Iterator[Problem]:
         elif outbox.reason:
             advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
         else:
-            advice = "Check that a receiver of 0.3.0 or newer runs for this queue, and read its log."
+            advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
         yield Problem(
             source="outbox",
             title=f"{tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",

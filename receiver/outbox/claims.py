@@ -30,21 +30,25 @@ _SMALL_BYTES: Final = 1024
 
 _DUE: Final = (
     "FROM receiver_outbox FORCE INDEX (by_state)"
-    " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6) ORDER BY due_at"
+    " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6)"
+    " AND COALESCE(chosen_queue_id, $own) = $own ORDER BY due_at"
 )
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
 
 FIRST_DUE: Final = sql(
-    f"""SELECT (SELECT due_at {_DUE.format("$queue_id")} LIMIT 1), (SELECT due_at {_DUE.format("''")} LIMIT 1)"""
+    f"""SELECT (SELECT due_at {_DUE.format("$own")} LIMIT 1), (SELECT due_at {_DUE.format("''")} LIMIT 1)"""
 )
 LOCK_DUE: Final = sql(
     f"SELECT operation_key, request_sha256, IF(request_bytes <= {_SMALL_BYTES}, request, NULL), request_bytes, trace,"
-    " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL)"
+    " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL"
     f" {_DUE.format('$queue_id')} LIMIT $most FOR UPDATE SKIP LOCKED"
 )
 REQUESTS: Final = sql(f"SELECT operation_key, request FROM {_BY_KEY} {_THESE}")
-POSTPONE: Final = sql(f"UPDATE {_BY_KEY} SET due_at = UTC_TIMESTAMP(6) + INTERVAL $seconds SECOND {_THESE}")
+POSTPONE: Final = sql(
+    f"UPDATE {_BY_KEY} SET due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND,"
+    f" chosen_queue_id = COALESCE(chosen_queue_id, $chosen) {_THESE}"
+)
 LOCK_THESE: Final = sql(f"SELECT operation_key, request_sha256, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_SUBMITTED: Final = sql(
     f"UPDATE {_BY_KEY} SET state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
@@ -62,19 +66,23 @@ class Claimed(NamedTuple):
     size: int
     trace: str | None
     old_since: datetime | None
+    has_chosen_queue: bool
 
 
 async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
     """Return which of this queue and NO_QUEUE have due rows, first the one that has waited longer."""
-    (times,) = await transaction.fetch(FIRST_DUE, {"queue_id": queue_id})
+    (times,) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
     return [name for _, name in sorted(one for one in zip(times, (queue_id, NO_QUEUE), strict=True) if one[0])]
 
 
-async def claim(transaction: Transaction, queue_id: str, most: int) -> list[Claimed]:
-    """Claim the rows that have been due longest, as many as fit into one request."""
+async def claim(transaction: Transaction, queue_id: str, most: int, *, own: str, choose: bool) -> list[Claimed]:
+    """Claim the rows that have been due longest, as many as fit into one request.
+
+    `own` is the relay's queue. With `choose`, the rows note it before they are sent, so that no other gets them later.
+    """
     rows: list[Claimed] = []
     size = 0
-    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, {"queue_id": queue_id, "most": most})):
+    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, {"queue_id": queue_id, "own": own, "most": most})):
         if (size := size + row.size) > BATCH_BYTES and rows:
             break
         rows.append(row)
@@ -83,7 +91,7 @@ async def claim(transaction: Transaction, queue_id: str, most: int) -> list[Clai
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
     if rows:
         await transaction.execute(
-            POSTPONE, {"queue_id": queue_id, "keys": [one.key for one in rows], "seconds": LEASE_S}
+            POSTPONE, {"queue_id": queue_id, "keys": [one.key for one in rows], "chosen": own if choose else None}
         )
     return rows
 

@@ -34,8 +34,8 @@ class Outcome(NamedTuple):
 DAMAGED: Final = Outcome(State.REFUSED, "somebody has changed the column request, so it cannot be read")
 AMBIGUOUS: Final = Outcome(
     State.REFUSED,
-    "it names no queue, but receivers of several queues use this database. Retry it with the credentials of its queue,"
-    " and give further tasks a queue_id or set ORBIT_QUEUE_ID",
+    "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
+    " ORBIT_QUEUE_ID. With the credentials of its queue, run: receiver outbox retry --to-this-queue",
 )
 FORGOTTEN: Final = Outcome(
     State.REFUSED,
@@ -58,4 +58,6 @@ def outcome_of(result: SubmitResult, *, alone: bool) -> Outcome:
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
+    if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
+        reason += "; discard it, and write it again with a new key"
     return Outcome(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])

@@ -115,7 +115,8 @@ class Relay:
             await asyncio.sleep(LONGEST_PAUSE_S)
         for queue_id in queues or ():
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
-            claim = partial(claims.claim, queue_id=queue_id, most=self._most)
+            choose = queue_id == NO_QUEUE and not ambiguous
+            claim = partial(claims.claim, queue_id=queue_id, most=self._most, own=self._queue_id, choose=choose)
             if rows := await self._lanes.run(claim, budget_s=CALL_S):
                 self._activity.note()
                 self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
@@ -123,7 +124,8 @@ class Relay:
         return False
 
     async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
-        outcomes = dict.fromkeys(rows, AMBIGUOUS) if ambiguous else await self._submit(rows)
+        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
+        outcomes |= await self._submit([row for row in rows if row not in outcomes])
         self._learn(outcomes)
         settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes)
         try:

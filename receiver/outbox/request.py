@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
 
 import msgspec
 
@@ -60,11 +60,14 @@ def row_of(
     queue_id = given.pop("queue_id", None)
     if unknown := given.keys() - _DEFAULTS.keys():
         raise TypeError(f"a task in the outbox has no option {min(unknown)!r}")
+    for name, value in (("handler", handler), ("key", key)):
+        if not isinstance(cast("object", value), str):
+            raise InvalidRequest(f"{name}: must be a str, not {type(value).__name__}")
     try:
         parse_key(key, "key")
         queue_id = _queue(queue_id, configured_queue)
         text = _written(task_of(_ANY_QUEUE, handler, payload, **given))
-        document: Any = strict.parse(text, max_bytes=_LIMITS.request_body_bytes)
+        document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
         submission.check(request, document["payload"], _LIMITS)
         if refusal := submission.refusal_if_new(request):

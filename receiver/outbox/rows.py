@@ -26,9 +26,9 @@ CALL_S: Final = 10.0
 MOST: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
 
-_ENTRY: Final = "operation_key, state, handler, created_at, task_id, reason, queue_id, due_at"
+_ENTRY: Final = "operation_key, state, handler, created_at, task_id, reason, queue_id, due_at, chosen_queue_id"
 _BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
-_CHANGE: Final = "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
+_CHANGE: Final = "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _OPEN: Final = "state IN ('waiting', 'refused')"
 
@@ -48,7 +48,8 @@ PAGE: Final = sql(
 KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
 RETRY: Final = sql(
     f"{_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
-    f" reason = NULL, queue_id = IF(queue_id = '', $target, queue_id) {_THESE} AND {_OPEN}"
+    f" reason = NULL, chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
+    f" {_THESE} AND {_OPEN}"
 )
 """With its new time, a refused row is not refused again for its age: the person has decided that."""
 DISCARD: Final = sql(f"{_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
@@ -71,6 +72,12 @@ class Entry(NamedTuple):
     reason: str | None
     queue_id: str
     due_at: datetime
+    chosen_queue_id: str | None
+
+    @property
+    def queue(self) -> str:
+        """The queue that the task is for, or NO_QUEUE while that is open."""
+        return self.chosen_queue_id or self.queue_id
 
 
 class Summary(NamedTuple):
@@ -87,7 +94,7 @@ class Summary(NamedTuple):
 
 
 class Outbox:
-    """The rows of one queue, and those that no other receiver would show: without a queue, or with an unknown one.
+    """The table as the receiver of one queue sees it. It reports all rows, because another receiver may be down.
 
     The methods raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
     """
@@ -114,7 +121,7 @@ class Outbox:
         """Return what is not submitted, or None if nobody uses the outbox."""
         if not (groups := await self._groups()):
             return None
-        found = Summary()
+        found, served = Summary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
         for state, queue_id in groups:
             if state not in {State.WAITING, State.REFUSED}:
                 continue
@@ -126,15 +133,18 @@ class Outbox:
                     waiting=found.waiting + min(count, MOST),
                     behind_s=max(found.behind_s, age_us / 1e6),
                     reason=found.reason or reason,
-                    unserved=found.unserved + (() if queue_id in {NO_QUEUE, self._queue_id} else (queue_id,)),
+                    unserved=found.unserved + (() if queue_id in served else (queue_id,)),
                 )
         return found
 
     async def keyed(self, *keys: str) -> list[Entry]:
         """Return the rows with these keys."""
-        rows = [Entry(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
-        others = await self.other_queues() if rows else set()
-        return [row for row in rows if row.queue_id not in others]
+        return [Entry(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
+
+    async def own(self, entries: Sequence[Entry]) -> list[Entry]:
+        """Leave out the rows about which the receiver of another queue must decide."""
+        others = await self.other_queues() if entries else set()
+        return [one for one in entries if one.queue not in others]
 
     async def pages(self, *states: State, before: datetime | None = None) -> AsyncIterator[list[Entry]]:
         """Return the rows in these states, queue by queue, in the order of `due_at`, and only those `before` a time."""
@@ -144,35 +154,45 @@ class Outbox:
                 yield (page := [Entry(*row) for row in rows])
                 place |= {"at": page[-1].due_at, "after": page[-1].key}
 
-    async def retry(self, entries: Sequence[Entry]) -> int:
-        """Make rows due. One without a queue gets this one, if it would be ambiguous again. Return their number."""
-        return await self._change(RETRY, entries, target=self._queue_id if await self.other_queues() else NO_QUEUE)
+    async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
+        """Make rows due. Return their number."""
+        return await self._change(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
 
     async def discard(self, entries: Sequence[Entry]) -> int:
         """Give up rows that are not submitted. Return their number."""
         return await self._change(DISCARD, entries)
 
     async def resubmit(self) -> int:
-        """Let all submitted rows wait again whose tasks have no stored result under any name. Return their number."""
-        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
+        """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number."""
         count = 0
-        async for page in self.pages(
-            State.SUBMITTED, before=await self.now()
-        ):  # the relay submits them again meanwhile
-            ids = [one.task_id for one in page]
-            found = await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
-            answered = {task_id for (task_id,) in found}
-            count += await self._change(RESUBMIT, [one for one in page if one.task_id not in answered])
+        async for _, unanswered in self._submitted(await self.now()):  # the relay submits them again meanwhile
+            count += await self._change(RESUBMIT, unanswered)
         return count
+
+    async def done(self, before: datetime) -> AsyncIterator[list[Entry]]:
+        """Return the rows that were discarded before this time, or were submitted before it and have a result."""
+        async for answered, _ in self._submitted(before):
+            yield answered
+        async for page in self.pages(State.DISCARDED, before=before):
+            yield await self.own(page)
+
+    async def _submitted(self, before: datetime) -> AsyncIterator[tuple[list[Entry], list[Entry]]]:
+        """Return pages of this queue's submitted rows: those with a result under any name, and the others."""
+        names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
+        async for page in self.pages(State.SUBMITTED, before=before):
+            mine = [one for one in page if one.queue == self._queue_id]
+            ids = [one.task_id for one in mine]
+            found = {
+                row[0] for row in await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
+            }
+            yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
 
     async def remove(self, entries: Sequence[Entry]) -> int:
         """Delete rows that were submitted or discarded. Return their number."""
         return await self._change(REMOVE, entries)
 
     async def _groups(self) -> list[tuple[str, str]]:
-        groups = await if_migrated(self._rows.fetch(GROUPS)) or []
-        others = await self.other_queues() if groups else set()
-        return [(state, queue_id) for state, queue_id in groups if queue_id not in others]
+        return await if_migrated(self._rows.fetch(GROUPS)) or []
 
     async def _change(self, statement: Statement, entries: Sequence[Entry], **more: Parameter) -> int:
         count = 0

@@ -19,13 +19,21 @@ from receiver.outbox.activity import note_write
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.sql.compiler import SQLCompiler
 
     from receiver.handler.transaction import Call
     from receiver.outbox.request import Options
 
-NOT_EXECUTED: Final = "outbox.task() only makes a statement, and it was never executed: pass it to execute()"
+NOT_EXECUTED: Final = (
+    "outbox.task() only makes a statement, and it was never executed: pass it to execute() of SQLAlchemy or of the"
+    " handler's transaction, or with Django, call receiver.django.outbox.submit"
+)
+
+BEFORE_TASK: Final[set[Callable[[], object]]] = set()
+"""Called outside of handlers. `receiver.django` refuses a statement here that could not join its transaction."""
 
 _log: Final = get_logger(__name__)
 
@@ -75,9 +83,12 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
     Raises InvalidRequest for a task that Orbit would refuse because of its form.
     """
     row = row_of(handler, payload, key, options)
+    if (call := CURRENT.get()) is None:
+        for check in BEFORE_TASK:
+            check()
     caller = sys._getframe(1)  # noqa: SLF001 - documented
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
-    if (call := CURRENT.get()) is not None:
+    if call is not None:
         call.at_end.append(partial(request.require, call))
     return _EMPTY.values(**row, request=func.unhex(bindparam("request_hex", callable_=request.take)))
 

@@ -10,6 +10,7 @@ CREATE TABLE receiver_outbox (
     request_sha256 VARCHAR(64) NOT NULL COMMENT '请求内容的 SHA-256，用来识别同键不同内容',
     trace VARCHAR(568) NULL COMMENT '写入时的 W3C 追踪上下文，没有时为 NULL',
     state VARCHAR(16) NOT NULL COMMENT '本行的状态：waiting、submitted、refused 或 discarded',
+    chosen_queue_id VARCHAR(32) NULL COMMENT '未指定队列的任务实际发往的队列，尚未确定时为 NULL',
     task_id VARCHAR(32) NULL COMMENT '平台给出的任务标识，尚未提交时为 NULL',
     reason VARCHAR(500) NULL COMMENT '最近一次未能提交的原因，不含任务内容',
     created_at DATETIME(6) NOT NULL COMMENT '写入或由人重试的时间，数据库时钟的 UTC',

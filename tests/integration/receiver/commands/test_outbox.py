@@ -44,20 +44,24 @@ async def test_rows_that_nobody_submits_become_a_problem(application, ran):
     assert (fresh.code, old.code) == (0, 1)
 
 
-async def test_prune_only_removes_old_rows_that_are_done(application, ran, receiver):
-    states = ("waiting", "refused", "submitted", "discarded")
-    await application.commit(*states)
-    await application.sql("UPDATE receiver_outbox SET state = operation_key, due_at = '2020-01-01'")
-    await application.commit("recent")
-    await application.sql("UPDATE receiver_outbox SET state = 'submitted' WHERE operation_key = 'recent'")
+async def test_prune_only_removes_old_rows_that_are_done(application, ran, receiver, api):
+    await application.commit("answered", "unanswered", "recent")
+    async with application.receiver():
+        rows = await application.until(answered="submitted", unanswered="submitted", recent="submitted")
+        for key in ("answered", "recent"):
+            await api.cancel(rows[key]["task_id"])
+        await eventually(receiver.views, lambda views: len(views) == 2)
+    await application.commit("waiting", "refused", "discarded")
+    await application.sql("UPDATE receiver_outbox SET state = operation_key WHERE task_id IS NULL")
+    await application.sql("UPDATE receiver_outbox SET due_at = '2020-01-01' WHERE operation_key <> 'recent'")
     prune = "prune --older-than 30d"
     dry, denied = await ran(f"{prune} --dry-run", prune, variables=application.variables)
-    assert (dry.out.split()[-1], denied.code, len(await application.rows())) == ("would_remove_outbox_rows=2", 0, 5)
+    assert (dry.out.split()[-1], denied.code, len(await application.rows())) == ("would_remove_outbox_rows=2", 0, 6)
     assert any("DELETE" in line for line in denied.said)
     deleting = {"ORBIT_RECEIVER_PRUNE_DSN": receiver.dsns.admin.render()}
     (done,) = await ran(prune, variables=application.variables | deleting)
     assert done.out.split()[-1] == "removed_outbox_rows=2"
-    assert (await application.rows()).keys() == {"waiting", "refused", "recent"}
+    assert (await application.rows()).keys() == {"waiting", "refused", "recent", "unanswered"}
 
 
 async def forget(application, *keys):

@@ -229,22 +229,37 @@ async def test_each_queue_gets_its_own_tasks_and_none_is_guessed(
     application, receiver, platform_dsn, node, tmp_path, ran
 ):
     other = await application_of(receiver, platform_dsn, node, tmp_path, await fresh_credentials(platform_dsn))
+    await application.commit("earlier")
+    async with application.receiver():
+        await application.all_submitted()
     async with application.receiver(), other.receiver():
+        # It was sent while there was only one queue, and stays with that.
+        for one, count in ((other, 0), (application, 1)):
+            assert (await ran("outbox resubmit", variables=one.variables))[0].out == f"resubmitted={count}\n"
+        await application.all_submitted()
         await application.commit("mine", queue_id=application.queue_id)
         await application.commit("theirs", queue_id=other.queue_id)
         await application.commit("typo", queue_id="f" * 32)
         await application.commit("unnamed")
         await application.until(mine="submitted", theirs="submitted", unnamed="refused")
-        status, retried = await ran("status --json", "outbox retry unnamed", variables=other.variables)
+        await ran("outbox retry --all", variables=application.variables)
+        await application.until(unnamed="refused")
+        status, retried = await ran("status --json", "outbox retry unnamed --to-this-queue", variables=other.variables)
         await application.until(unnamed="submitted", typo="waiting")
     assert (len(status.objects[0]["problems"]), retried.out) == (2, "retried=1\n")
-    assert (await application.tasks(), await other.tasks()) == (["mine"], ["theirs", "unnamed"])
+    assert (await application.tasks(), await other.tasks()) == (["earlier", "mine"], ["theirs", "unnamed"])
+
+    # A queue's receiver may be down, so every status reports its tasks. But only its own credentials decide.
+    await application.commit("stuck", queue_id=other.queue_id)
+    await application.sql("UPDATE receiver_outbox SET created_at = '2020-01-01' WHERE operation_key = 'stuck'")
+    answers = await ran("outbox discard typo", "outbox discard stuck", "status", variables=application.variables)
+    assert [one.code for one in answers] == [0, 1, 1]
 
 
 async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded_key(application, receiver):
     lane = receiver.lane()
     await application.commit("replaced", "too_late")
-    claimed = await lane.run(lambda tx: claims.claim(tx, "", 9), budget_s=30)
+    claimed = await lane.run(lambda tx: claims.claim(tx, "", 9, own=application.queue_id, choose=True), budget_s=30)
     people = rows.Outbox(lane, application.queue_id)
     assert await people.discard(await people.keyed("replaced", "too_late")) == 2
     await application.commit("replaced", payload=1)
@@ -308,7 +323,8 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
         return sum(int(count) for _, count in found)
 
     async def round_of_the_relay(transaction):
-        claimed = await claims.claim(transaction, (await claims.due_queues(transaction, application.queue_id))[0], 10)
+        first, _ = await claims.due_queues(transaction, application.queue_id)
+        claimed = await claims.claim(transaction, first, 10, own=application.queue_id, choose=True)
         await claims.settle(transaction, "", dict.fromkeys(claimed, Outcome(State.SUBMITTED, task_id="1" * 32)))
 
     async def three_pages():

@@ -15,6 +15,7 @@ from django.test import TestCase, TransactionTestCase
 from receiver import Router
 from receiver.django import outbox
 from receiver.handler.guard import NotAllowed
+from receiver.outbox import task
 from receiver.testing import HandlerWarning, apply, apply_sync, make_event, submitted_sync
 from tests.support.django_site.shop.models import Booking, Order, Thing
 from tests.support.django_site.shop.results import on_async_result, on_result
@@ -187,6 +188,8 @@ class Outbox(TransactionTestCase):
         with self.assertRaises(transaction.TransactionManagementError):
             outbox.submit("charge", {}, key="order-1")
         with transaction.atomic():
+            with self.assertRaisesMessage(TypeError, "outbox.submit"):
+                task("charge", {}, key="order-1")
             for _ in range(2):
                 outbox.submit("charge", VALUES["name"], key="order-1", priority=3)
             with suppress(KeyError), transaction.atomic():
@@ -206,6 +209,8 @@ class Outbox(TransactionTestCase):
         with self.assertRaises(KeyError):
             run(failing)
         run(lambda _: outbox.submit("ship", 1, key="order-1"))
+        with self.assertWarnsRegex(HandlerWarning, "checks.py"):
+            run(lambda _: transaction.on_commit(lambda: outbox.submit("ship", 1, key="late")))
         assert [(one.key, one.task.queue_id) for one in submitted_sync()] == [("order-1", make_event().queue_id)]
 
 
