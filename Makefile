@@ -68,27 +68,24 @@ test-long: $(installed) ## Run the tests that take too long for `make test`
 compat: $(installed) ## Check that the programs and databases of each release work with this tree
 	@pytest --numprocesses 3 --dist loadfile --timeout 600 tests/compat/check_*.py
 
-# Applications choose their SQLAlchemy. A second environment has the lowest version that pyproject.toml allows, and
-# takes all other packages from the first. PYTHONPATH would not reach the processes that tests start.
-lowest = $(shell sed -n 's/.*"SQLAlchemy\[asyncio\]>=\([0-9.]*\),.*/\1/p' pyproject.toml)
-lowest_venv := .cache/lowest-sqlalchemy
+# Applications choose their versions. A second environment has the lowest ones that pyproject.toml allows, and takes the
+# tools of the tests from the first. PYTHONPATH would not reach the processes that tests start.
+lowest := .cache/lowest
+pip_lowest := $(venv)/bin/python -m pip --python $(lowest)/bin/python --disable-pip-version-check install --quiet
 packages := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
-$(lowest_venv)/.installed: $(installed)
-	@$(venv)/bin/python -m venv --clear --without-pip $(lowest_venv)
-	@$(venv)/bin/python -m pip --python $(lowest_venv)/bin/python --disable-pip-version-check install --quiet \
-	  --no-deps 'SQLAlchemy==$(lowest)' >&2
+$(lowest)/.installed: $(installed) tests/support/lowest.py
+	@$(venv)/bin/python -m venv --clear --without-pip $(lowest)
+	@$(venv)/bin/python -m tests.support.lowest >$(lowest)/constraints.txt
+	@$(pip_lowest) --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing]' opentelemetry-sdk >&2
 	@$(venv)/bin/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!a})")' \
-	  >"$$($(lowest_venv)/bin/python $(packages))/shared.pth"
+	  >"$$($(lowest)/bin/python $(packages))/shared.pth"
 	@touch $@
 
 .PHONY: test-lowest
-test-lowest: $(lowest_venv)/.installed ## Test handlers, inbox and platform with the lowest SQLAlchemy that is allowed
-	@$(lowest_venv)/bin/python -c 'from sqlalchemy import __version__ as v; print("SQLAlchemy", v); assert v == "$(lowest)"'
-	@$(lowest_venv)/bin/python -m pytest $(parallel) \
-	  $(filter-out %_failures.py,$(wildcard tests/integration/receiver/test_handler*.py)) \
-	  tests/integration/receiver/test_alembic.py tests/integration/receiver/test_library.py \
-	  tests/integration/receiver/inbox tests/integration/server/records/test_migrate.py \
-	  tests/integration/server/services/tasks/test_review_to_view.py
+test-lowest: $(lowest)/.installed ## Test with the lowest version of every dependency, and resolve beside other packages
+	@$(lowest)/bin/python -m tests.support.lowest --check
+	@$(pip_lowest) --dry-run --ignore-installed '.[sandbox,tracing]' 'Django==4.2.*' 'fastapi==0.115.*' celery 'supabase>=2.34'
+	@PATH="$(CURDIR)/$(lowest)/bin:$$PATH" $(lowest)/bin/python -m pytest $(parallel) -p tests.support.lowest @tests/support/lowest.txt
 
 # The site of test_django.py in two more environments. The newest Django needs a newer Python than this project does, so
 # without one, a conda client gets it. mysqlclient is built, which needs pkg-config and libmariadb-dev.

@@ -19,7 +19,7 @@ _PART: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,2})?) ?([A-Za-z]+) ?")
 _WHOLE: Final = re.compile(f"(?:{_PART.pattern}){{1,5}}")
 
 
-class Duration(click.ParamType[timedelta]):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
     """A duration between two limits."""
 
     name = "duration"

@@ -8,7 +8,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_id
 
 
-class IdArgument(click.ParamType[str]):
+class IdArgument(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
     """An id of 32 hexadecimal digits."""
 
     name = "id"

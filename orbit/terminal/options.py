@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from typing import Never
 
 
-class AddressOption(click.ParamType[Address]):
+class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
     """An option with the value HOST:PORT."""
 
     name = "host:port"

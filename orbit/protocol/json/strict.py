@@ -141,7 +141,7 @@ def _parse_quickly(data: bytes, max_depth: int) -> tuple[Value] | None:
         value: Value = _QUICK_DECODER.decode(data)
         if _QUICK_ENCODER.encode(value) != data:
             return None
-    except (msgspec.MsgspecError, RecursionError):
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):  # the last one from older versions of msgspec
         return None
     return None if nests_deeper(data, max_depth) else (value,)
 

@@ -33,7 +33,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from starlette.websockets import WebSocketDisconnect, WebSocketDisconnected
+from starlette import websockets
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError
 from orbit.protocol.errors import ApiError, ErrorCode, ProtocolError
@@ -66,7 +66,8 @@ PATIENCE: Final = 0.25
 REASON_MAX: Final = 120
 """The maximum length of the reason in a close frame (RFC 6455, section 5.5). All reasons here are ASCII."""
 
-_GONE: Final = (WebSocketDisconnect, WebSocketDisconnected)
+# Older versions of Starlette have no class of its own for the second.
+_GONE: Final = (websockets.WebSocketDisconnect, getattr(websockets, "WebSocketDisconnected", RuntimeError))
 """The client has disconnected. Only the first answer that cannot be sent raises the first of them."""
 
 _log = get_logger(__name__)

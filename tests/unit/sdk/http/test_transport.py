@@ -9,6 +9,7 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote_plus
 
 import httpx
 import msgspec
@@ -63,7 +64,10 @@ async def test_a_request_carries_the_token_in_one_header_and_nowhere_else() -> N
     await http.close()
     assert thing == Thing("a")
     [request] = seen
-    assert (request.method, str(request.url)) == ("POST", "https://orbit.example/base/v1/things?after=x+y")
+    assert (request.method, unquote_plus(str(request.url))) == (
+        "POST",
+        "https://orbit.example/base/v1/things?after=x y",
+    )
     assert request.content == '{"text":"ä"}'.encode()
     headers = dict(request.headers)
     assert headers.pop("authorization") == f"Bearer {TOKEN}"

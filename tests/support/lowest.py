@@ -1,0 +1,42 @@
+"""For `make test-lowest`: print the lower bounds of pyproject.toml as constraints, or `--check` them.
+
+It is also a plugin of pytest for that run.
+"""
+
+from __future__ import annotations
+
+import sys
+import tomllib
+from functools import partialmethod
+from importlib import metadata
+
+from click.testing import CliRunner
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from tests.support.checkout import ROOT
+
+FOR_DEVELOPERS = {"dev", "fuzz", "bench"}
+
+
+def bounds() -> dict[str, Version]:
+    """The lowest version of everything that users install. Raises ValueError if a requirement has none."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [group for name, group in project["optional-dependencies"].items() if name not in FOR_DEVELOPERS]
+    found = {}
+    for requirement in (Requirement(text) for group in (project["dependencies"], *extras) for text in group):
+        if requirement.name != project["name"]:
+            (found[requirement.name],) = (Version(one.version) for one in requirement.specifier if one.operator == ">=")
+    return found
+
+
+def pytest_configure() -> None:
+    """Keep stderr apart from stdout, as click does by itself since 8.2."""
+    CliRunner.__init__ = partialmethod(CliRunner.__init__, mix_stderr=False)
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["--check"]:
+        others = {name: used for name, bound in bounds().items() if Version(used := metadata.version(name)) != bound}
+        sys.exit(f"not the lowest versions: {others}" if others else 0)
+    print(*(f"{name}=={bound}" for name, bound in bounds().items()), sep="\n")
