@@ -2,8 +2,8 @@
 
 Data goes to stdout, logs and errors to stderr.
 
-Exit codes: 0 for success (consume: after a drain); 1 for a failure; 2 for a wrong command or setting, before any
-connection was opened; 130 if interrupted.
+Exit codes: 0 for success (consume: after a drain); 1 for a failure; 2 for a wrong command or setting, before anything
+was changed; 130 if interrupted.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from receiver.commands.status import status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
 from receiver.consume.demo import demo
-from receiver.consume.run import DRAIN_S, consume
+from receiver.consume.run import DRAIN_S, consume, locate
 from receiver.django.config import from_django
 from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
@@ -70,7 +70,8 @@ def main(context: click.Context) -> None:
     """Write Orbit's task results into your own MySQL database, each exactly once.
 
     Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
-    demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE, and consume needs ORBIT_SUBSCRIPTION_ID.
+    demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE. Without ORBIT_SUBSCRIPTION_ID, the commands use
+    the subscription that `receiver init --subscribe` has made for this name and queue.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """
     os.environ.update(read_settings(partial(from_django, stores=context.invoked_subcommand in _STORING)))
@@ -178,12 +179,17 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     collect_less_often()
     warn_of_exposure(settings.dsn)
 
+    async def find() -> None:
+        nonlocal settings
+        settings = await locate(settings)
+
     async def work() -> bool:
         with shutdown_signals(DRAIN_S, _late) as shutdown:
             try:
-                await consume(
-                    settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
-                )
+                if settings.subscription_id or await shutdown.unless(find()):
+                    await consume(
+                        settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
+                    )
             except Exception as error:
                 log_end(error, settings.subscription_id)
                 raise
@@ -234,7 +240,7 @@ def _subscribe(settings: Settings) -> None:
     if advice := window_advice(subscription):
         say(advice)
     name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
-    say(f"next, run: {name}ORBIT_SUBSCRIPTION_ID={subscription.subscription_id} receiver consume")
+    say(f"next, run: {name}receiver consume")
 
 
 if __name__ == "__main__":

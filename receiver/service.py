@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import nullcontext
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Self
 
+from orbit.mysql.allowance import Allowance
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from receiver.commands.errors import log_end, reason
-from receiver.consume.run import consume
+from receiver.consume.run import consume, locate
 from receiver.django.config import from_running_django
 from receiver.settings import WRONG, from_arguments, warn_of_exposure
 
@@ -39,6 +41,7 @@ class Receiver:
         credentials: Credentials | None = None,
         subscription_id: str | None = None,
         name: str | None = None,
+        max_connections: int | None = None,
         variables: Mapping[str, str] = os.environ,
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
@@ -47,7 +50,14 @@ class Receiver:
         except WRONG as error:
             raise InvalidConfiguration(str(error)) from None
         self._settings = from_arguments(
-            variables, handler, credentials, dsn=dsn, url=url, subscription_id=subscription_id, name=name
+            variables,
+            handler,
+            credentials,
+            dsn=dsn,
+            url=url,
+            subscription_id=subscription_id,
+            name=name,
+            max_connections=max_connections,
         )
         self._shutdown = Shutdown()
         self._task: asyncio.Task[None] | None = None
@@ -108,10 +118,13 @@ class Receiver:
             started.set_result(monitor)
             return nullcontext()
 
+        # An allowance belongs to one event loop, and this start may be in another one than the last.
+        settings = replace(self._settings, allowance=Allowance(self._settings.allowance.most))
         try:
-            await consume(self._settings, self._shutdown, while_ready=ready)
+            settings = await locate(settings)
+            await consume(settings, self._shutdown, while_ready=ready)
         except Exception as error:
-            log_end(error, self._settings.subscription_id)
+            log_end(error, settings.subscription_id)
             raise
 
 

@@ -9,7 +9,8 @@
 | ORBIT_CREDENTIALS_FILE            | demo, consume | the file from `orbit-admin bootstrap`                          |
 | ORBIT_TOKEN (or _FILE)            | demo, consume | replaces the file's token                                      |
 | ORBIT_QUEUE_ID                    | demo, consume | replaces the file's queue                                      |
-| ORBIT_SUBSCRIPTION_ID             | consume       | the subscription to consume                                    |
+| ORBIT_SUBSCRIPTION_ID             | consume       | default: that of the name and queue; see `subscribe.located`   |
+| RECEIVER_MAX_CONNECTIONS          | consume       | the most connections to the database; default: no limit        |
 | RECEIVER_HANDLER                  | consume       | your own function, see `receiver.handler`                      |
 | RECEIVER_AUTO_REPLAY              | consume       | 1 or 0: replay lost events; default: only without a handler    |
 | RECEIVER_ACCEPT_OUTSIDE_WRITES    | consume       | 1: a handler's writes through other connections are intended   |
@@ -27,6 +28,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.mysql.allowance import Allowance
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.network.loopback import is_loopback
 from orbit.protocol.errors import InvalidValue
@@ -48,6 +50,10 @@ DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 
 DEFAULT_NAME: Final = "task-result-view"
+
+TRANSACTIONS: Final = 4
+"""So many transactions run at once, if there are enough connections."""
+_CONNECTIONS: Final = range(2, 1001)
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions for wrong settings. The command has not done anything yet."""
@@ -75,9 +81,17 @@ class ConsumeSettings(Settings):
     """The settings of `consume`."""
 
     subscription_id: str
+    """Empty if it is not configured, until `subscribe.located` has asked Orbit."""
     handler: OnResult | None = None
     auto_replay: bool | None = None
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
+    allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
+    """For all connections of a running receiver: its events, its page and its replays."""
+
+    @property
+    def transactions(self) -> int:
+        """How many run at once. Each also needs a connection that reads, or the two would keep replacing each other."""
+        return min(TRANSACTIONS, self.allowance.most // 2)
 
     @property
     def for_store(self) -> dict[str, Any]:
@@ -125,6 +139,7 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         handler=_handler(variables),
         auto_replay=_auto_replay(variables),
         mistakes=load_mistakes(variables),
+        allowance=_allowance(variables),
     )
 
 
@@ -142,6 +157,7 @@ def from_arguments(
     url: str | None,
     subscription_id: str | None,
     name: str | None,
+    max_connections: int | None,
 ) -> ConsumeSettings:
     """Check the arguments of a `Receiver`, and read the variables of those that are None.
 
@@ -158,6 +174,9 @@ def from_arguments(
             handler=_handler(variables) if handler is None else check_handler(handler),
             auto_replay=_auto_replay(variables),
             mistakes=load_mistakes(variables),
+            allowance=_allowance(variables)
+            if max_connections is None
+            else _at_most(max_connections, "max_connections"),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
             url=_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
@@ -188,7 +207,7 @@ def wrong(variables: Mapping[str, str]) -> list[str]:
     """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
     found = []
     readers = (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler, wants_details)
-    for read in (*readers, _auto_replay, load_mistakes):
+    for read in (*readers, _auto_replay, load_mistakes, _allowance):
         try:
             read(variables)
         except WRONG as error:
@@ -249,8 +268,21 @@ def _consumer_name(variables: Mapping[str, str]) -> str:
         raise SettingsError("RECEIVER_NAME", error.reason) from None
 
 
+def _allowance(variables: Mapping[str, str]) -> Allowance:
+    name = "RECEIVER_MAX_CONNECTIONS"
+    text = Environment(variables).optional(name)
+    return Allowance() if text is None else _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, name)
+
+
+def _at_most(connections: object, source: str) -> Allowance:
+    if not isinstance(connections, int) or connections not in _CONNECTIONS:
+        raise SettingsError(source, f"must be a whole number from {_CONNECTIONS[0]} to {_CONNECTIONS[-1]}")
+    return Allowance(connections)
+
+
 def _subscription_id(variables: Mapping[str, str]) -> str:
+    text = Environment(variables).optional("ORBIT_SUBSCRIPTION_ID")
     try:
-        return typed_id(Environment(variables).text("ORBIT_SUBSCRIPTION_ID"), "id")
+        return "" if text is None else typed_id(text, "id")
     except InvalidValue as error:
         raise SettingsError("ORBIT_SUBSCRIPTION_ID", error.reason) from None

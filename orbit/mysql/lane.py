@@ -39,6 +39,7 @@ from orbit.mysql.times import DEFAULT_TIMES, LaneTimes, idle_clock
 from orbit.mysql.transaction import Transaction
 
 if TYPE_CHECKING:
+    from orbit.mysql.allowance import Allowance
     from orbit.mysql.dsn import DSN
 
 T = TypeVar("T")
@@ -74,7 +75,8 @@ class Lane:
     trips. Each SELECT sees the data that is committed when it starts, as with other lanes. The server refuses all
     writes, and locks only last for one statement.
 
-    Lanes with the same `hosts` follow the primary of a replicated database together.
+    Lanes with the same `hosts` follow the primary of a replicated database together. Those with the same `allowance`
+    share a number of connections.
     """
 
     def __init__(
@@ -86,7 +88,9 @@ class Lane:
         tally: Tally | None = None,
         only_reads: bool = False,
         hosts: Hosts | None = None,
+        allowance: Allowance | None = None,
     ) -> None:
+        self._allowance = allowance
         self._times = times
         self._hosts = Hosts(dsn.hosts) if hosts is None else hosts
         self._dialer = Dialer(dsn, times, self._hosts, name=name, only_reads=only_reads)
@@ -103,6 +107,11 @@ class Lane:
         self.tally = Tally() if tally is None else tally
         self.stage = Stage.OPENING
         self.last_outcome: Outcome | None = None
+
+    @property
+    def connected(self) -> bool:
+        """Whether it has a connection that is not known to be lost."""
+        return self._connection is not None and not self._connection.lost
 
     async def __aenter__(self) -> Self:
         return self
@@ -182,7 +191,7 @@ class Lane:
         if self._busy:
             raise RuntimeError("the lane is in use")
         self._closed = True
-        await self._leave()
+        await self.hang_up()
 
     def admit_again(self) -> None:
         """Let `Hosts.admit` look at the present connection once more before its next use."""
@@ -206,8 +215,12 @@ class Lane:
     def _release(self) -> None:
         self._busy = False
         self._used_at = idle_clock()
+        if self._allowance is not None:
+            self._allowance.leave(self)
 
     async def _ready(self, deadline: float) -> Connection:
+        if (allowance := self._allowance) is not None:
+            await allowance.enter(self, deadline)
         now = asyncio.get_running_loop().time()
         if now >= deadline:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT)
@@ -218,9 +231,10 @@ class Lane:
             idle_clock() - self._used_at > self._times.idle_s
             or self._hosts.outdated(self._generation, self._opened_at, now)
         ):
-            await self._leave()
+            await self.hang_up()
         if self._connection is None:
-            self._connection = await self._dialer.dial(deadline)
+            dial = self._dialer.dial
+            self._connection = await (dial(deadline) if allowance is None else allowance.connect(dial, deadline))
             self._generation = self._hosts.generation
             self._admitted = False
             self._opened_at = now
@@ -280,7 +294,7 @@ class Lane:
         if error is not None or connection.in_transaction:
             self._drop()
         elif transaction.ran_application:
-            await self._leave()
+            await self.hang_up()
         if error is not None and not isinstance(error, Exception):
             raise error
 
@@ -352,7 +366,8 @@ class Lane:
         if self.stage in {Stage.OPENING, Stage.WORKING}:
             self._settle(Outcome.NOT_COMMITTED)
 
-    async def _leave(self) -> None:
+    async def hang_up(self) -> None:
+        """Close the connection while no statement is under way. The next call opens another one."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.leave(self._times.cleanup_s)

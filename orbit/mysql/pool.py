@@ -10,8 +10,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from orbit.mysql.abandoned import Abandoned, committing
+from orbit.mysql.allowance import Allowance, take_turn
 from orbit.mysql.connection.hosts import Hosts
-from orbit.mysql.errors import Kind, NotCommitted, Stage, unconfirmed_behind
+from orbit.mysql.errors import Kind, NotCommitted, unconfirmed_behind
 from orbit.mysql.lane import Lane, Outcome, Tally
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 
@@ -60,14 +61,7 @@ class _Lanes:
         deadline = loop.time() + budget_s
         if self._closed:
             raise RuntimeError("the pool is closed")
-        if self._turns.locked():
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await self._turns.acquire()
-            except TimeoutError:
-                raise NotCommitted(None, Kind.RETRY, Stage.OPENING, "no lane was free in time") from None
-        else:
-            await self._turns.acquire()
+        await take_turn(self._turns, deadline)
         lane = self._free.pop()
         try:
             yield lane, deadline - loop.time()
@@ -94,7 +88,14 @@ class LanePool:
     """
 
     def __init__(
-        self, dsn: DSN, size: int, times: LaneTimes = DEFAULT_TIMES, *, name: str, hosts: Hosts | None = None
+        self,
+        dsn: DSN,
+        size: int,
+        times: LaneTimes = DEFAULT_TIMES,
+        *,
+        name: str,
+        hosts: Hosts | None = None,
+        allowance: Allowance | None = None,
     ) -> None:
         if size < 1:
             raise ValueError("a pool needs at least one lane")
@@ -103,7 +104,7 @@ class LanePool:
         self.database = dsn.database
         self.size = size
         self._abandoned = Abandoned(size, lambda budget_s: self.read(committing, budget_s=budget_s))
-        self._make = partial(Lane, dsn, times, tally=self.tally, hosts=self.hosts)
+        self._make = partial(Lane, dsn, times, tally=self.tally, hosts=self.hosts, allowance=allowance)
         self._name = name
         self._writers = _Lanes([self._make(name=f"{name}-{one}") for one in range(size)])
         self._readers = _Lanes([self._make(name=f"{name}-read-{one}", only_reads=True) for one in range(size)])

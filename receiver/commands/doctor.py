@@ -37,6 +37,7 @@ from receiver.setup.startup import (
     other_time_zone,
     tables_without_rollback,
 )
+from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -119,7 +120,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     subscribed = False
     if settings is not None:
         yield Check(state=State.OK, check="settings")
-        subscription = await _subscription(settings)
+        settings, subscription = await _subscription(settings)
         subscribed = subscription.state is not State.FAILED
         yield subscription
     try:
@@ -142,14 +143,16 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
             yield Check(state=State.WARNING, check=name, detail=one.title, advice=one.todo)
 
 
-async def _subscription(settings: ConsumeSettings) -> Check:
+async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
     name = "subscription"
     try:
+        settings = await located(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
     except EXPECTED as error:
-        return Check(state=State.FAILED, check=name, detail=sentence(error), advice=advice.for_subscription(error))
-    return Check(state=State.OK, check=name)
+        todo = advice.for_subscription(error)
+        return settings, Check(state=State.FAILED, check=name, detail=sentence(error), advice=todo)
+    return settings, Check(state=State.OK, check=name)
 
 
 async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:

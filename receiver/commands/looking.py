@@ -22,6 +22,7 @@ from receiver.inbox.look import CALL_S, Look
 from receiver.observe.backlog import discarded_in_orbit
 from receiver.quarantine.rows import Quarantine, State
 from receiver.settings import WRONG, load_consume
+from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -62,7 +63,7 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     If that fails, say `otherwise` with the reason, and return None.
     """
     try:
-        settings = load_consume({name: value for name, value in os.environ.items() if name != VARIABLE})
+        settings = await located(load_consume({name: value for name, value in os.environ.items() if name != VARIABLE}))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
     except (OrbitError, *WRONG) as error:

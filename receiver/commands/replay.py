@@ -22,13 +22,13 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_settings, run, say
+from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_located, run, say
 from receiver.consume.run import find_subscription
 from receiver.inbox import state
 from receiver.observe import restores
 from receiver.repair.loss.gone import Gone
 from receiver.repair.replay import Replayed, Selection, replaying
-from receiver.settings import load_consume, warn_of_exposure
+from receiver.settings import warn_of_exposure
 from receiver.setup.binding import BindingRefused, bind, check_binding
 from receiver.setup.probe import Probe
 from receiver.setup.recreated import declare_over
@@ -44,7 +44,7 @@ _TIME: Final = re.compile(r"(?P<date>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d?))(?:[T _](?
 _CLOCKS_DIFFER: Final = timedelta(minutes=1)
 
 
-class _Since(click.ParamType[datetime]):
+class _Since(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
     name = "time"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
@@ -82,7 +82,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     """
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
-    settings = read_settings(load_consume)
+    settings = read_located()
     warn_of_exposure(settings.dsn)
     collect_less_often()
     if since is not None:
@@ -108,7 +108,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
 async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry_run: bool) -> Replayed:
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-replay-check") as lane,
+        Lane(settings.dsn, name="receiver-replay-check", allowance=settings.allowance) as lane,
         AsyncExitStack() as stack,
     ):
         subscription = await find_subscription(client, settings)

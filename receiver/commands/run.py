@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import contextmanager
-from functools import wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
@@ -15,11 +15,14 @@ from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from receiver.commands.errors import EXPECTED, sentence
-from receiver.settings import DSN_VARIABLE, WRONG
+from receiver.settings import DSN_VARIABLE, WRONG, load_consume
+from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Mapping
     from typing import Any
+
+    from receiver.settings import ConsumeSettings
 
 FAILURE: Final = 1
 USAGE: Final = 2
@@ -48,6 +51,11 @@ def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
         fail(str(error), USAGE)
 
 
+def read_located() -> ConsumeSettings:
+    """Read the settings of `consume`, and ask Orbit for the subscription if none is configured."""
+    return run(located(read_settings(load_consume)))
+
+
 def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
     """Run the work of a command and return its result. If it fails, end the process with a message.
 
@@ -74,7 +82,8 @@ def with_settings(
     read: Callable[[Mapping[str, str]], object],
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
     """Make a command of an async function, which gets the settings before its options."""
-    return lambda work: wraps(work)(lambda **options: run(work(read_settings(read), **options)))
+    settings = read_located if read is load_consume else partial(read_settings, read)
+    return lambda work: wraps(work)(lambda **options: run(work(settings(), **options)))
 
 
 def say(text: str) -> None:
@@ -94,8 +103,10 @@ def progress(label: str, length: int) -> Iterator[Callable[[int], None]]:
 
     `length` may be an estimate: without an exception, the bar is complete at the end.
     """
-    shown = sys.stderr is not None and sys.stderr.isatty()
-    with click.progressbar(length=max(length, 1), label=label, file=sys.stderr, hidden=not shown) as bar:
+    if sys.stderr is None or not sys.stderr.isatty():
+        yield lambda _: None
+        return
+    with click.progressbar(length=max(length, 1), label=label, file=sys.stderr) as bar:
         yield bar.update
         bar.finish()
         bar.render_progress()

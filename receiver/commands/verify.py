@@ -14,14 +14,14 @@ from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, word
 from orbit.terminal.printer import json_option
 from receiver.commands.looking import discards_of_orbit
-from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_settings, run, say
+from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.platform import compare
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
-from receiver.settings import load_consume, load_dsn, warn_of_exposure
+from receiver.settings import load_dsn, warn_of_exposure
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
@@ -56,7 +56,7 @@ def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
 
     The exit code is 0 if there are no problems, and 1 otherwise.
     """
-    settings = read_settings(load_consume) if platform else None
+    settings = read_located() if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_exposure(dsn)
     if run(_verify(dsn, settings, ignored, as_json=as_json)):

@@ -39,6 +39,7 @@ from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import admit, bind, check_binding
 from receiver.setup.probe import Probe
 from receiver.setup.startup import CALL_S, check_handler_tables
+from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -54,8 +55,6 @@ if TYPE_CHECKING:
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
-TRANSACTIONS: Final = 4
-"""So many transactions run at once."""
 IN_HAND: Final = 768
 """Three sets: one on its way, one in a transaction, one being acknowledged."""
 IN_HAND_HANDLED: Final = 256
@@ -89,23 +88,24 @@ async def consume(
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
     With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
-    `while_ready` lasts from when all checks have passed until the end of the drain.
+    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `locate`.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, OrbitError or DatabaseError before it
     takes any deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the
     platform or the database, it waits.
     """
+    dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
-        LanePool(settings.dsn, TRANSACTIONS, name="receiver") as lanes,
-        Lane(settings.dsn, name="receiver-probe", hosts=lanes.hosts) as probing,
-        Lane(settings.dsn, name="receiver-quarantine", hosts=lanes.hosts) as keeping,
+        LanePool(dsn, transactions, name="receiver", allowance=allowance) as lanes,
+        Lane(dsn, name="receiver-probe", hosts=lanes.hosts, allowance=allowance) as probing,
+        Lane(dsn, name="receiver-quarantine", hosts=lanes.hosts, allowance=allowance) as keeping,
         AsyncExitStack() as stack,
     ):
         probe = Probe(probing, **settings.for_store)
         store = Store(lanes, **settings.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
-        queue = InboxQueue(store, TRANSACTIONS, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
+        queue = InboxQueue(store, transactions, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
         await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
@@ -170,9 +170,15 @@ async def consume(
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe)
                 mistakes = record(settings.mistakes, lanes, settings.scope)
-                await _run(consumer, relay, [outages, early.run(), mistakes, relay.run()], shutdown)
+                watches = [outages, early.run(), mistakes, relay.run(), allowance.close_spare()]
+                await _run(consumer, relay, watches, shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
+
+
+async def locate(settings: ConsumeSettings) -> ConsumeSettings:
+    """Call `located` for a receiver that starts, which waits while Orbit is not available. Safe to cancel."""
+    return await _reach_orbit(partial(located, settings))
 
 
 async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
@@ -240,7 +246,8 @@ async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSetting
     if settings.handler is None:
         # Only our two tables matter, and their rows tell when both have gone back completely.
         await lanes.read(admission.tables.look, budget_s=CALL_S)
-        if admission.tables.recreated() and not await consistent(settings.dsn, Scope(**settings.scope)):
+        scope = Scope(**settings.scope)
+        if admission.tables.recreated() and not await consistent(settings.dsn, scope, settings.allowance):
             todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
             _log.warning("replay waits for a restore", todo=todo)
             return

@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.settings import ConsumeSettings
 
-TRANSACTIONS: Final = 4
 FIRST_READ: Final = 64
 PATIENCE_S: Final = 30.0
 """So long one request or one event is tried again."""
@@ -97,10 +96,11 @@ async def replaying(
 
     `admission` is that of the receiver, if one makes the replay.
     """
+    pool = partial(LanePool, settings.dsn, allowance=settings.allowance)
     async with (
-        LanePool(settings.dsn, TRANSACTIONS, name="receiver-replay") as lanes,
-        LanePool(settings.dsn, 1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
-        InboxQueue(store := Store(lanes, **settings.for_store), TRANSACTIONS) as queue,
+        pool(settings.transactions, name="receiver-replay") as lanes,
+        pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
+        InboxQueue(store := Store(lanes, **settings.for_store), settings.transactions) as queue,
     ):
         subscription = await client.get_subscription(settings.subscription_id)
         if subscription.binding is not UNSET:

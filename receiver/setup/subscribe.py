@@ -1,19 +1,33 @@
-"""`receiver init --subscribe`: subscribe a receiver to the results of its queue, once for each name and queue."""
+"""`receiver init --subscribe`: subscribe a receiver to the results of its queue, once for each name and queue.
+
+The other commands find that subscription again.
+"""
 
 from __future__ import annotations
 
+import dataclasses
 from typing import TYPE_CHECKING, Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from orbit.sdk import RESULT_EVENT_TYPES, CreateSubscription, EventType, HTTPError, Limits, OrbitClient
+from orbit.sdk import (
+    RESULT_EVENT_TYPES,
+    CreateSubscription,
+    EventType,
+    HTTPError,
+    InvalidConfiguration,
+    Limits,
+    OrbitClient,
+)
 
 if TYPE_CHECKING:
-    from orbit.sdk import Subscription
-    from receiver.settings import Settings
+    from orbit.sdk import Subscription, SubscriptionPage
+    from receiver.settings import ConsumeSettings, Settings
 
 _FIRST_WINDOW: Final = 64
 """What release a9db0ec asked for."""
+_KEY: Final = "receiver."
 
 
 async def subscribe(settings: Settings) -> Subscription:
@@ -24,7 +38,7 @@ async def subscribe(settings: Settings) -> Subscription:
     queue_id = settings.credentials.queue_id
     # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
     # first one, and not with the window of today, which stays as it is.
-    key = f"receiver.{settings.consumer_name}.{queue_id}"
+    key = f"{_KEY}{settings.consumer_name}.{queue_id}"
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
     async with OrbitClient(settings.url, settings.credentials) as client:
@@ -48,6 +62,42 @@ async def _renamed(client: OrbitClient, name: str) -> Subscription | None:
             raise
         return None
     return next((one for one in found if one.earlier_names and one.binding and one.binding.name == name), None)
+
+
+async def located(settings: ConsumeSettings) -> ConsumeSettings:
+    """Return the settings with their subscription. If none is configured, ask Orbit for that of the name and queue.
+
+    This only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration unless there is
+    exactly one. Safe to cancel.
+    """
+    if settings.subscription_id:
+        return settings
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        page = await client.list_subscriptions()
+    name, names = settings.consumer_name, _receivers(page, settings.credentials.queue_id)
+    found = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
+    if len(found) == 1:
+        return dataclasses.replace(settings, subscription_id=found[0])
+    if found:
+        reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(found)}"
+    elif page.subscriptions and page.keys is UNSET:
+        reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
+    else:
+        others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
+        reason = f"the queue has no subscription of the receiver {name}; {others}run: receiver init --subscribe"
+    raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
+
+
+def _receivers(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
+    """Return the name of each subscription's receiver: that of its binding, or else the one for which it was made."""
+    names = {}
+    for one in page.subscriptions:
+        key = (page.keys or {}).get(one.subscription_id, "")
+        if one.binding and one.queue_id == queue_id:
+            names[one.subscription_id] = one.binding.name
+        elif key.startswith(_KEY) and key.endswith(f".{queue_id}"):
+            names[one.subscription_id] = key.removeprefix(_KEY).removesuffix(f".{queue_id}")
+    return names
 
 
 def window_advice(subscription: Subscription) -> str | None:

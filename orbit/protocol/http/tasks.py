@@ -388,6 +388,8 @@ class SubscriptionPage(Page, frozen=True, kw_only=True):
     """GET /v1/subscriptions."""
 
     subscriptions: list[Subscription]
+    keys: dict[Id, str] | UnsetType = UNSET
+    """The operation key with which each was created, by its id. Missing without subscriptions, and from older nodes."""
 
 
 class DeliveryPage(Page, frozen=True, kw_only=True):

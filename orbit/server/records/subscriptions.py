@@ -10,7 +10,7 @@ from sqlalchemy import bindparam, func, insert, select, update
 
 from orbit.mysql.statement import bound, compile_statement, compile_whole, same
 from orbit.protocol.http.tasks import Binding, EventType
-from orbit.server.records.tables import subscriptions
+from orbit.server.records.tables import operations, subscriptions
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -20,6 +20,11 @@ READ: Final = compile_statement(_ONE)
 LOCK: Final = compile_statement(_ONE.with_for_update())
 LIST: Final = compile_whole(
     select(subscriptions).where(same(subscriptions, "namespace_id", "application_id", "queue_id"))
+)
+KEYS: Final = compile_whole(
+    select(operations.c.resource_id, operations.c.operation_key).where(
+        same(operations, "namespace_id", "application_id", "kind")
+    )
 )
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id")))
 INSERT: Final = compile_statement(insert(subscriptions))

@@ -78,8 +78,8 @@ class Facts:
         self.settings = settings
         self.monitor = monitor
         self._client = client
-        # Connections of its own, so that people who look never take one from the events.
-        self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts)
+        # Connections of its own, so that people who look never take one from the events, unless they are limited.
+        self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance)
         self.look = Look(self._lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self._lanes, **settings.scope)
         self.outbox = Outbox(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)

@@ -24,6 +24,7 @@ from receiver.repair.verify.rules import Fault, Problem, View, judge
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 
+    from orbit.mysql.allowance import Allowance
     from orbit.mysql.dsn import DSN
     from receiver.repair.verify.rules import Scope, Stored
 
@@ -56,9 +57,9 @@ async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> As
             yield faults
 
 
-async def consistent(dsn: DSN, scope: Scope) -> bool:
+async def consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None) -> bool:
     """Whether the two tables fit each other. Raises NotCommitted. Safe to cancel."""
-    async with Reader(dsn) as reader, aclosing(examine(reader, scope)) as found:
+    async with Reader(dsn, allowance=allowance) as reader, aclosing(examine(reader, scope)) as found:
         async for faults in found:
             if any(fault.problem is not Problem.TWO_ENDS for fault in faults):
                 return False

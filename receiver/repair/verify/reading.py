@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection
     from typing import Self
 
+    from orbit.mysql.allowance import Allowance
     from orbit.mysql.dsn import DSN
 
 PAGE: Final = 500
@@ -39,8 +40,8 @@ class Reader:
     raise NotCommitted, after a few tries if the failure can pass. Safe to cancel.
     """
 
-    def __init__(self, dsn: DSN, *, task_id: str | None = None) -> None:
-        self._lane = Lane(dsn, _TIMES, name="receiver-verify", only_reads=True)
+    def __init__(self, dsn: DSN, *, task_id: str | None = None, allowance: Allowance | None = None) -> None:
+        self._lane = Lane(dsn, _TIMES, name="receiver-verify", only_reads=True, allowance=allowance)
         self._task_id = task_id
         self.progress: Callable[[int], object] = lambda _: None
         self.events = 0

@@ -173,7 +173,10 @@ async def test_a_subscription_whose_commit_was_not_confirmed_is_settled_by_its_k
 
         unavailable(lost, UNKNOWN_OUTCOME)
         assert settled.status_code == 200
-        assert (await api.http.get("/v1/subscriptions")).json() == {"subscriptions": [settled.json()]}
+        assert (await api.http.get("/v1/subscriptions")).json() == {
+            "subscriptions": [settled.json()],
+            "keys": {settled.json()["subscription_id"]: "mine"},
+        }
 
 
 @pytest.mark.parametrize("fault", [DropCommitOk, CutBeforeCommit])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
-from receiver.consume.run import TRANSACTIONS
+from receiver.settings import TRANSACTIONS
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (

@@ -238,7 +238,7 @@ async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
         ),
         ("demo", {"ORBIT_URL": ""}, "error: ORBIT_URL: is not set"),
         ("demo", {"ORBIT_CREDENTIALS_FILE": "/nonexistent"}, "error: ORBIT_CREDENTIALS_FILE: cannot be read"),
-        ("consume", {}, "error: ORBIT_SUBSCRIPTION_ID: is not set"),
+        ("consume", {"ORBIT_SUBSCRIPTION_ID": "none"}, "error: ORBIT_SUBSCRIPTION_ID: must"),
         ("consume", {"RECEIVER_NAME": "a b"}, "error: RECEIVER_NAME: must be"),
     ],
 )

@@ -87,7 +87,7 @@ async def test_two_queues_in_a_lifespan_and_leaving_drains(
 
 async def test_what_is_wrong_at_the_start_is_raised(receiver, variables):
     wrong = {"dsn": "x", "url": 5, "name": "", "subscription_id": "", "credentials": "x", "handler": business.generator}
-    for name, value in wrong.items():
+    for name, value in (wrong | {"max_connections": 1}).items():
         with pytest.raises(InvalidConfiguration, match=f"^{name}"):
             Receiver(**{name: value}, variables=variables)
     with pytest.raises(InvalidConfiguration, match="ORBIT_RECEIVER_DSN"):

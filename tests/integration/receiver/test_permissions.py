@@ -39,15 +39,14 @@ async def narrow(platform: DSN, credentials: dict[str, Any], permissions: frozen
     return made
 
 
-async def test_two_permissions_are_enough_to_consume(
+async def test_two_permissions_are_enough_to_find_the_subscription_and_to_consume(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
-    subscription_id = await subscribe(api)
+    made = await api.subscribe(f"receiver.task-result-view.{api.queue_id}")
+    subscription_id = made.json()["subscription_id"]
     await cancelled_task(api)
     narrowed = await narrow(platform_dsn, credentials, CONSUME)
-    variables = receiver_variables(
-        tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run, subscription_id=subscription_id
-    )
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run)
     async with Receiver(variables=variables):
         await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
 

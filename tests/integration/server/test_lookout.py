@@ -59,7 +59,7 @@ async def test_a_node_that_connects_again_is_not_missed(platform: Platform) -> N
     first, second = Lookout(platform), Lookout(platform)
     await first.look()
     assert [(await second.look()).others, (await first.look()).others] == [True, True]
-    await first._lane._leave()
+    await first._lane.hang_up()
     await eventually(lambda: platform.pool.read(_free_locks(first), budget_s=10))
     assert (await second.look()).others
     await first.close()

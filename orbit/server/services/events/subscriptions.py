@@ -6,7 +6,7 @@ deliveries are kept, and it still counts against the namespace's limit.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
 
+_CREATE: Final = "subscriptions.create"
+
 
 async def create(
     platform: Platform, caller: Caller, operation_key: str, request: CreateSubscription, defaulted: Collection[str] = ()
@@ -49,7 +51,7 @@ async def create(
     subscription_id = new_id()
     operation = Operation(
         caller=caller,
-        kind="subscriptions.create",
+        kind=_CREATE,
         key=operation_key,
         content_sha256=digest(request),
         earlier_sha256=earlier_digests(request, defaulted),
@@ -109,19 +111,20 @@ async def get(platform: Platform, caller: Caller, subscription_id: str) -> Subsc
 async def list_subscriptions(platform: Platform, caller: Caller) -> SubscriptionPage:
     """List the caller's subscriptions on its queue, oldest first. There are no pages. Safe to cancel."""
 
-    async def work(tx: Transaction) -> list[tuple[Any, ...]]:
-        return await tx.fetch_whole(
-            sql.LIST,
-            {
-                "namespace_id": caller.namespace_id,
-                "application_id": caller.application_id,
-                "queue_id": caller.queue_id,
-            },
+    owner = {"namespace_id": caller.namespace_id, "application_id": caller.application_id}
+
+    async def work(tx: Transaction) -> SubscriptionPage:
+        rows = await tx.fetch_whole(sql.LIST, {**owner, "queue_id": caller.queue_id})
+        # Second, because a receipt commits with its subscription, and neither is ever removed.
+        keys = {row[0]: row[1] for row in await tx.fetch_whole(sql.KEYS, {**owner, "kind": _CREATE})}
+        found = sorted(map(sql.row_of, rows), key=lambda row: (row.created_at, row.subscription_id))
+        ids = [row.subscription_id for row in found]
+        return SubscriptionPage(
+            subscriptions=[_shown(row) for row in found],
+            keys={one: keys[one] for one in ids if one in keys} or msgspec.UNSET,
         )
 
-    rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
-    found = sorted(map(sql.row_of, rows), key=lambda row: (row.created_at, row.subscription_id))
-    return SubscriptionPage(subscriptions=[_shown(row) for row in found])
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
 async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, *, enabled: bool) -> Subscription:

@@ -5,7 +5,15 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
-from orbit.sdk import RESULT_EVENT_TYPES
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
+from receiver import Receiver
+from receiver.settings import load, load_consume
+from receiver.setup.subscribe import located, subscribe
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -45,11 +53,10 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
     assert (other[0], other[1] != first[1]) == (0, True)
     assert (without[0], without[1]) == (1, "")
 
-    setting, *command = first[2][-1].removeprefix("next, run: ").split()
-    name, _, value = setting.partition("=")
+    command = first[2][-1].removeprefix("next, run: ").split()
     task_id = await cancelled_task(api)
     assert command == ["receiver", "consume"]
-    ready = variables | {"ORBIT_RECEIVER_DSN": receiver_dsns.run.render(), name: value}
+    ready = variables | {"ORBIT_RECEIVER_DSN": receiver_dsns.run.render()}
     async with ReceiverProcess("consume", variables=ready) as process:
         (line,) = await process.logged(outcome("applied"))
         process.send(signal.SIGTERM)
@@ -72,3 +79,68 @@ async def test_init_alone_says_where_a_subscription_comes_from(ran: Commands, re
 
     assert (code, out) == (0, "receiver_schema_initialized=true foreign_keys=0\n")
     assert "receiver init --subscribe" in said[-1]
+
+
+@pytest.fixture
+def unset(variables):
+    """The settings without the id, beside a subscription that somebody has made by hand."""
+    return {name: value for name, value in variables.items() if name != "ORBIT_SUBSCRIPTION_ID"}
+
+
+async def made_for(variables, name="task-result-view"):
+    return (await subscribe(load(variables | {"RECEIVER_NAME": name}))).subscription_id
+
+
+async def found_for(variables, name="task-result-view"):
+    return (await located(load_consume(variables | {"RECEIVER_NAME": name}))).subscription_id
+
+
+async def test_each_name_finds_its_own_subscription_and_a_mistyped_one_none(unset, api):
+    made = {name: await made_for(unset, name) for name in ("shop", "shop.eu", "Shop")}
+
+    assert {name: await found_for(unset, name) for name in made} == made
+    for name in ("shpo", "sho", "task-result-view"):
+        with pytest.raises(InvalidConfiguration, match=rf"receiver {name};.*RECEIVER_NAME.*shop\.eu"):
+            await Receiver(name=name, variables=unset).__aenter__()
+    assert len((await api.http.get("/v1/subscriptions")).json()["subscriptions"]) == 4
+
+
+async def test_a_subscription_follows_its_binding_and_two_are_never_chosen_from(ran, variables, unset):
+    made = await made_for(unset, "old")
+    assert (await ran.one("bind", variables=unset | {"ORBIT_SUBSCRIPTION_ID": made, "RECEIVER_NAME": "new"})).code == 0
+    assert await found_for(unset, "new") == made
+    with pytest.raises(InvalidConfiguration):
+        await found_for(unset, "old")
+
+    async with Receiver(variables=variables):
+        pass
+    by_hand, second = variables["ORBIT_SUBSCRIPTION_ID"], await made_for(unset)
+    with pytest.raises(InvalidConfiguration, match=f"{by_hand}, {second}"):
+        await found_for(unset)
+
+
+async def test_an_older_orbit_only_tells_the_subscription_after_it_was_bound(unset, monkeypatch):
+    made, listed = await made_for(unset), OrbitClient.list_subscriptions
+
+    async def without_keys(client):
+        return replace(await listed(client), keys=UNSET)
+
+    monkeypatch.setattr(OrbitClient, "list_subscriptions", without_keys)
+    with pytest.raises(InvalidConfiguration, match="version of Orbit"):
+        await found_for(unset)
+    async with Receiver(subscription_id=made, variables=unset):
+        assert await found_for(unset) == made
+
+
+@pytest.mark.long
+async def test_the_commands_find_the_subscription_or_say_that_there_is_none(ran, unset, api, receiver):
+    lines = ("status", "replay --missing", "verify --platform", "quarantine expired", "doctor")
+    *refused, doctor = await ran("consume", *lines, variables=unset)
+    assert {(one.code, "receiver init --subscribe" in one.said[-1]) for one in refused} == {(2, True)}
+    assert (doctor.code, "receiver init --subscribe" in doctor.out) == (1, True)
+
+    await made_for(unset)
+    await cancelled_task(api)
+    async with Receiver(variables=unset):
+        await eventually(receiver.views, bool)
+    assert [one.code for one in await ran(*lines, variables=unset)] == [0] * len(lines)

@@ -65,7 +65,7 @@ async def test_a_subscription_has_the_defaults_and_comes_back(api: Api) -> None:
         "updated_at": subscription["created_at"],
     }
     assert (await api.http.get(f"/v1/subscriptions/{subscription['subscription_id']}")).json() == subscription
-    assert (await api.http.get("/v1/subscriptions")).json() == {"subscriptions": [subscription]}
+    assert (await api.http.get("/v1/subscriptions")).json()["subscriptions"] == [subscription]
 
 
 async def test_creating_again_with_the_same_key_gives_the_same_one(api: Api) -> None:
