@@ -1,20 +1,29 @@
-"""`orbit-sandbox run [-- COMMAND]`: a temporary MySQL and Orbit for one command, or until Ctrl-C."""
+"""`orbit-sandbox run [-- COMMAND]`: a temporary MySQL and Orbit for one command, or until Ctrl-C.
+
+`sql` and `mysql-args` lead into the database of a sandbox that runs.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
+import shlex
 import shutil
 import sys
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from orbit.sandbox.errors import SandboxError
+from orbit.sandbox.sql import client_arguments, database_of, run_sql
 from orbit.sandbox.stack import Sandbox, open_sandbox
 from orbit.sandbox.supervise import Interrupted, Signals, run_command, stay
 from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
+from orbit.terminal.lines import printable
+
+if TYPE_CHECKING:
+    from orbit.mysql.dsn import DSN
 
 NOT_FOUND: Final = 127
 """The exit code of a shell for a command that does not exist."""
@@ -60,6 +69,41 @@ def run(command: tuple[str, ...]) -> None:
     except Interrupted as interruption:
         status = 128 + interruption.number
     sys.exit(status)
+
+
+@main.command(epilog=examples("orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'"))
+@click.argument("statements")
+def sql(statements: str) -> None:
+    """Run SQL in the database of a running sandbox.
+
+    STATEMENTS are separated by semicolons, and each is committed. A result is printed with the names of its columns,
+    and with tabs between the values. The database is that in ORBIT_RECEIVER_DSN, which must be a sandbox's.
+    """
+    dsn = _database()
+    try:
+        for row in run_sql(dsn, statements):
+            click.echo("\t".join(map(printable, row)))
+    except SandboxError as error:
+        _say(str(error))
+        sys.exit(1)
+
+
+@main.command("mysql-args", epilog=examples("mysql $(orbit-sandbox mysql-args)"))
+def mysql_args() -> None:
+    """Print the arguments for a MySQL client.
+
+    They lead mysql or mysqldump to the database in ORBIT_RECEIVER_DSN, which must be a sandbox's. They contain the
+    password of its temporary account.
+    """
+    click.echo(shlex.join(client_arguments(_database())))
+
+
+def _database() -> DSN:
+    try:
+        return database_of(os.environ)
+    except SandboxError as error:
+        _say(str(error))
+        sys.exit(2)
 
 
 def _run(command: tuple[str, ...], sandbox: Sandbox, signals: Signals) -> int:

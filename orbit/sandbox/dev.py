@@ -1,24 +1,30 @@
-"""`orbit dev`: a temporary Orbit with a queue, credentials and a sample worker."""
+"""`orbit dev`: a temporary Orbit with a queue, credentials and a sample worker, or with the user's app."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from orbit.runtime.process.lifetime import INTERRUPTED
+from orbit.sandbox.app import create_tables, load_app, module_of, start, start_receiver
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.node import HOME
 from orbit.sandbox.processes.child import end, spawn
 from orbit.sandbox.stack import Sandbox, open_sandbox
-from orbit.sandbox.supervise import Interrupted, Signals, stay
+from orbit.sandbox.supervise import Interrupted, Signals, run_command, stay
+from orbit.terminal.examples import examples
 
 if TYPE_CHECKING:
     import subprocess
+    from collections.abc import Callable
 
 _WORKER: Final = (sys.executable, "-m", "orbit.sandbox.sample_worker")
 _TRY: Final = """
@@ -41,32 +47,59 @@ Start your worker in one of them, and submit a task for one of its handlers in t
 Press Ctrl-C to stop. This removes all data."""
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--worker/--no-worker", default=True, show_default=True, help="Start the sample worker.")
-def dev(*, worker: bool) -> None:
+_TRY_APP: Final = """
+Orbit and your app are running. Export the variables above in another terminal, and try:
+
+  orbit task submit HANDLER --payload '{}' --wait
+  orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'
+
+Press Ctrl-C to stop. This removes all data."""
+_TRY_COMMAND: Final = "\nOrbit is running until your command ends; `exit` ends a shell. This removes all data."
+
+
+@click.command(
+    context_settings={"help_option_names": ["-h", "--help"], "allow_interspersed_args": False},
+    epilog=examples("orbit dev", "orbit dev --app shop.py -- bash --norc"),
+)
+@click.option(
+    "--app",
+    "file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Run the worker of this Python file, and a receiver with its handler and its tables.",
+)
+@click.option("--worker/--no-worker", default=True, show_default=True, help="Start the sample worker, or the app's.")
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+def dev(*, file: Path | None, worker: bool, command: tuple[str, ...]) -> None:
     """Run a temporary Orbit with a sample worker until Ctrl-C.
 
-    When it is ready, it prints the variables of `orbit-sandbox run`, such as ORBIT_URL, as NAME=value lines. It uses
-    the MySQL server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the end, all data is removed.
+    When it is ready, it prints the variables of `orbit-sandbox run`, such as ORBIT_URL, as NAME=value lines. With
+    COMMAND, such as a shell, it runs that with these variables instead, and ends with its exit code. It uses the MySQL
+    server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the end, all data is removed.
+
+    The file of --app can have a WorkerRunner `runner`, which replaces the sample worker, a handler `on_result` for the
+    receiver, and a text `schema` with the SQL that creates your tables.
     """
+    module = None if file is None else module_of(file)
+    if file is not None and module is None:
+        raise click.UsageError("--app must be a file such as shop.py, in the current folder or below it")
+    if command and shutil.which(command[0]) is None:
+        raise click.UsageError(f"there is no command {command[0]}; to run a Python file, write --app before it")
     signals = Signals()
     signals.install()
-    status = 0
     page = f"127.0.0.1:{free_port()}"
     try:
         with open_sandbox({**os.environ, "ORBIT_PAGE": page}, on_progress=_say) as sandbox, ExitStack() as stack:
-            process = _start_worker(sandbox, stack) if worker else None
+            started = _start(sandbox, module, stack, worker=worker)
             signals.running()
-            for name, value in sandbox.exports().items():
-                click.echo(f"{name}={value}")
-            sys.stdout.flush()
-            click.echo(_TRY if worker else _TRY_WITHOUT_WORKER, err=True)
-            click.echo(f"\nYour tasks in a browser: http://{page}/", err=True)
-            failure = stay(signals, lambda: sandbox.node.failure() or _ended(process))
-            if failure is not None:
-                _say(failure)
-                status = 1
-            signals.ending()
+            if not command:
+                for name, value in (sandbox.exports() | started.variables).items():
+                    click.echo(f"{name}={value}")
+                sys.stdout.flush()
+            hint = _TRY_COMMAND if command else _TRY_APP if module else _TRY if worker else _TRY_WITHOUT_WORKER
+            click.echo(f"{hint}\n\nYour tasks in a browser: http://{page}/", err=True)
+            if started.page is not None:
+                click.echo(f"Your results in a browser: http://{started.page}/", err=True)
+            status = _run(command, sandbox, signals, lambda: sandbox.node.failure() or started.failure())
     except SandboxError as error:
         _say(str(error))
         status = 1
@@ -75,16 +108,57 @@ def dev(*, worker: bool) -> None:
     raise SystemExit(status)
 
 
-def _start_worker(sandbox: Sandbox, stack: ExitStack) -> subprocess.Popen[bytes]:
-    """Start the sample worker. It drains before the platform stops. Its output goes to stderr."""
-    process = spawn(_WORKER, environ=sandbox.environ(os.environ), folder=HOME, stdout=sys.stderr.fileno())
-    stack.callback(end, process)
-    return process
+@dataclass(slots=True)
+class _Started:
+    """What runs beside the platform. `page` is that of the receiver."""
+
+    processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
+    variables: dict[str, str] = field(default_factory=dict)
+    page: str | None = None
+
+    def failure(self) -> str | None:
+        ended = (
+            f"{name} ended with {one.returncode}" for name, one in self.processes.items() if one.poll() is not None
+        )
+        return next(ended, None)
 
 
-def _ended(process: subprocess.Popen[bytes] | None) -> str | None:
-    status = None if process is None else process.poll()
-    return None if status is None else f"the sample worker ended with {status}"
+def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, *, worker: bool) -> _Started:
+    """Start a worker, and for an app a receiver. They drain before the platform stops. Their output goes to stderr."""
+    # In this process too, because the user's module may read the variables when it is imported.
+    environ = sandbox.environ(os.environ)
+    os.environ.clear()
+    os.environ.update(environ)
+    started, app = _Started(), None if module is None else load_app(module)
+    if app is not None:
+        if app.on_result is not None:
+            # Commands such as `receiver replay` need it too.
+            os.environ["RECEIVER_HANDLER"] = started.variables["RECEIVER_HANDLER"] = app.on_result
+        create_tables(app, sandbox.receiver_dsn)
+    if worker:
+        if app is None or app.runner is None:
+            name, process = "the sample worker", spawn(_WORKER, folder=HOME, stdout=sys.stderr.fileno())
+        else:
+            name, process = "your worker", start("orbit", "worker", app.runner)
+        stack.callback(end, process)
+        started.processes[name] = process
+    if app is not None:
+        started.processes["the receiver"], started.page = start_receiver(stack)
+    return started
+
+
+def _run(command: tuple[str, ...], sandbox: Sandbox, signals: Signals, failed: Callable[[], str | None]) -> int:
+    """Run the command, or wait for a signal. Return the exit code."""
+    if command:
+        status = run_command(command, sandbox, signals)
+        failure = failed()
+    else:
+        status, failure = 0, stay(signals, failed)
+        signals.ending()
+    if failure is None:
+        return status
+    _say(failure)
+    return status or 1
 
 
 def _say(text: str) -> None:

@@ -35,6 +35,7 @@ _REPLACEMENTS: Final = frozenset(
         "ORBIT_TOKEN",
         "ORBIT_TOKEN_FILE",
         "ORBIT_QUEUE_ID",
+        "ORBIT_SUBSCRIPTION_ID",
         "ORBIT_RECEIVER_DSN_FILE",
         "ORBIT_RECEIVER_PRUNE_DSN_FILE",
         "ORBIT_MYSQL_DSN_FILE",

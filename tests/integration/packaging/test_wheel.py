@@ -1,9 +1,10 @@
-"""The wheel holds everything that runs, and each extra brings what its programs import."""
+"""The wheel holds everything that runs, each extra brings what its programs import, and the README works with it."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from configparser import ConfigParser
@@ -14,14 +15,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from zipfile import ZipFile
 
+import httpx
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.support.checkout import ROOT
+from tests.support.processes.sandbox_runs import line, rest
+from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
+
+    from tests.support.processes.sandbox_runs import Runs
 
 pytestmark = pytest.mark.long
 
@@ -219,3 +225,53 @@ def test_only_the_page_of_a_receiver_needs_the_extra_web(wheel: Wheel) -> None:
     assert (done.returncode, done.stderr) == (2, "error: --page needs jinja2; install result-inbox[web]\n")
     done = wheel.start("receiver", "consume", "--page", "127.0.0.1:0", extra="web", **variables)
     assert (done.returncode, "cannot connect" in done.stderr.lower()) == (1, True)
+
+
+@pytest.mark.timeout(600)
+def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel: Wheel, runs: Runs) -> None:
+    section = (ROOT / "README.md").read_text().split("\n## ")[1]
+    app, commands, restore = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
+    install, dev, submit, select = commands.splitlines()
+    (runs.folder / "here/shop.py").write_text(app)
+    environment, constraints, keyboard = (runs.folder / name for name in ("venv", "constraints.txt", "keyboard"))
+    subprocess.run([sys.executable, "-m", "venv", environment], check=True)
+    # The locked versions, so that somebody else's new release cannot fail this test.
+    constraints.write_text("\n".join(re.findall(r"^\S+==\S+", (ROOT / "requirements.lock").read_text(), re.MULTILINE)))
+    path = f"{environment / 'bin'}:{os.environ['PATH']}"
+    subprocess.run(
+        ["bash", "-c", install.replace("/path/to/result-inbox", str(wheel.path))],
+        cwd=runs.folder / "here",
+        env=os.environ | {"PATH": path, "PIP_CONSTRAINT": str(constraints), "PYTHONPATH": ""},
+        check=True,
+    )
+    runs.environ |= {"PATH": path, "PYTHONPATH": ""}
+    os.mkfifo(keyboard)
+    shell = runs.launch("bash", "-c", f"exec {dev} <{keyboard}")
+
+    with keyboard.open("w", buffering=1) as typed:
+
+        def printed_by(command: str) -> list[str]:
+            typed.write(f"{command}; echo $? ended\n")
+            lines = [line(shell)]
+            while not lines[-1].endswith(" ended"):
+                assert lines[-1], runs.stderr()
+                lines.append(line(shell))
+            assert lines.pop() == "0 ended", runs.stderr()
+            return lines
+
+        assert "SUCCEEDED" in printed_by(submit)[-1]
+        wait_until(lambda: "event applied" in runs.stderr(), "the result")
+        assert printed_by(select)[1:] == ["order-1\tSUCCEEDED"]
+        tasks, results = re.findall(r"in a browser: (\S+)", runs.stderr())
+        for page in (tasks, results):
+            assert "shop.charge" in httpx.get(f"{page}find?id=order-1", trust_env=False, follow_redirects=True).text
+
+        lose, replay, look = restore.splitlines()
+        printed_by(lose)
+        assert printed_by(look)[1:] == ["order-1\tNEW"]
+        printed_by(replay)
+        assert printed_by(look)[1:] == ["order-1\tSUCCEEDED"]
+        typed.write("exit\n")
+
+    assert rest(shell) == (0, "")
+    assert runs.processes() == set()

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
-from tests.support.processes.orbit_dev import Dev
-from tests.support.processes.sandbox_runs import rest
+from tests.support.processes.orbit_dev import ORBIT, Dev
+from tests.support.processes.sandbox_runs import line, rest
+from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
@@ -71,4 +72,50 @@ def test_the_end_of_the_worker_is_an_error_that_says_so(runs: Runs) -> None:
 
     assert rest(dev.process) == (1, "")
     assert "dev: the sample worker ended with -9" in runs.stderr()
+    runs.nothing_is_left()
+
+
+def test_an_app_without_a_worker_gets_the_sample_one_and_its_variables_are_printed(runs: Runs) -> None:
+    (runs.folder / "here/app.py").write_text(
+        "import os\n"
+        "assert os.environ['ORBIT_RECEIVER_DSN']\n"
+        "schema = 'CREATE TABLE done (result TEXT)'\n"
+        "def on_result(transaction, event):\n"
+        "    transaction.execute('INSERT INTO done VALUES (:result)', {'result': event.result})\n"
+    )
+    runs.environ["ORBIT_SUBSCRIPTION_ID"] = "0" * 32  # of another Orbit
+    dev = Dev(runs, "--app", "app.py")
+    assert line(dev.process) == "RECEIVER_HANDLER=app:on_result"
+    dev.submit("text.normalize", '{"text": "a"}')
+    wait_until(lambda: "event applied" in runs.stderr(), "the result")
+
+    dev.process.send_signal(signal.SIGINT)
+
+    assert rest(dev.process) == (0, "")
+    assert runs.processes() == set()
+
+
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        ("import no_such_library", "no_such_library"),
+        ("on_results = 1", "`on_result`"),
+        ("schema = 'CREATE TABEL t'\nasync def on_result(transaction, event): ...", "TABEL"),
+        ("on_result = 1", "RECEIVER_HANDLER"),
+    ],
+)
+def test_a_mistake_in_the_app_is_named_and_the_command_does_not_run(runs: Runs, source: str, says: str) -> None:
+    (runs.folder / "here/app.py").write_text(source)
+
+    assert rest(runs.launch(*ORBIT, "dev", "--app", "app.py", "--", "echo", "ran")) == (1, "")
+    assert says in runs.stderr()
+    assert runs.processes() == set()
+
+
+@pytest.mark.parametrize("arguments", [("app.py",), ("--app", "none.py"), ("--app", "../app.py")])
+def test_a_file_that_is_given_wrongly_starts_nothing(runs: Runs, arguments: tuple[str, ...]) -> None:
+    (runs.folder / "app.py").touch()
+
+    assert rest(runs.launch(*ORBIT, "dev", *arguments)) == (2, "")
+    assert "--app" in runs.stderr()
     runs.nothing_is_left()

@@ -1,0 +1,104 @@
+"""The user's side of `orbit dev`: the tables, the worker and the receiver that one Python file describes."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import subprocess
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+
+from orbit.sandbox.errors import SandboxError
+from orbit.sandbox.mysql.ports import free_port
+from orbit.sandbox.node import ADMIN_DEADLINE_S, HOME, SERVE_DEADLINE_S
+from orbit.sandbox.processes.child import end, spawn
+from orbit.sandbox.sql import run_sql
+from orbit.sdk.usercode.named import NotFound, load_named
+
+if TYPE_CHECKING:
+    from contextlib import ExitStack
+
+    from orbit.mysql.dsn import DSN
+
+_POLL_S: Final = 0.05
+
+
+class App(NamedTuple):
+    """What a file has: SQL for its tables, and the names of its WorkerRunner and of its handler for results."""
+
+    schema: str | None
+    runner: str | None
+    on_result: str | None
+
+
+def module_of(file: Path) -> str | None:
+    """Return the name under which a file is imported from the current folder, or None if there is none."""
+    parts = Path(os.path.relpath(file)).with_suffix("").parts
+    return ".".join(parts) if file.suffix == ".py" and not any("." in one or ":" in one for one in parts) else None
+
+
+def load_app(module: str) -> App:
+    """Import the module. Raises SandboxError."""
+    try:
+        names = cast("dict[str, Any]", load_named(f"{module}:__dict__"))
+    except NotFound as error:
+        raise SandboxError(f"{module} {error}") from None
+    runner, on_result = (f"{module}:{name}" if name in names else None for name in ("runner", "on_result"))
+    if runner is None and on_result is None:
+        raise SandboxError(f"{module} has neither a WorkerRunner `runner` nor a function `on_result`")
+    if not isinstance(schema := names.get("schema"), str | None):
+        raise SandboxError(f"{module}.schema must be a text with SQL statements, not a {type(schema).__name__}")
+    return App(schema, runner, on_result)
+
+
+def create_tables(app: App, dsn: DSN) -> None:
+    """Create the tables of the receiver and of the app, and subscribe. Raises SandboxError."""
+    with start("receiver", "init", "--subscribe", output=subprocess.PIPE) as process:
+        try:
+            said, _ = process.communicate(timeout=ADMIN_DEADLINE_S)
+        except subprocess.TimeoutExpired:
+            said = b"it did not end in time"
+        finally:
+            status = end(process)
+    if status != 0:
+        raise SandboxError(f"receiver init ended with {status}:\n{said.decode(errors='replace')}")
+    if app.schema:
+        try:
+            list(run_sql(dsn, app.schema))
+        except SandboxError as error:
+            raise SandboxError(f"your `schema` failed with {error}") from None
+
+
+def start(program: str, *arguments: str, output: int | None = None) -> subprocess.Popen[bytes]:
+    """Start a command of this project in the current folder, where it finds the user's module. It prints to stderr."""
+    # With -P, a file such as click.py in that folder does not replace a library.
+    code = f"import sys; sys.path.insert(0, {str(HOME)!r}); from orbit.launch import {program}; {program}()"
+    output = sys.stderr.fileno() if output is None else output
+    return spawn([sys.executable, "-P", "-c", code, *arguments], stdout=output, stderr=output)
+
+
+def start_receiver(stack: ExitStack) -> tuple[subprocess.Popen[bytes], str]:
+    """Start `receiver consume`, and wait until it is ready. Return it with its page's address. Raises SandboxError."""
+    page, health = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    process = start("receiver", "consume", "--page", page, "--http", health)
+    stack.callback(end, process)
+    deadline = time.monotonic() + SERVE_DEADLINE_S
+    while not _is_ready(health):
+        if process.poll() is not None:
+            raise SandboxError(f"the receiver ended with {process.returncode}")
+        if time.monotonic() > deadline:
+            raise SandboxError(f"the receiver was not ready within {SERVE_DEADLINE_S:.0f} s")
+        time.sleep(_POLL_S)
+    return process, page
+
+
+def _is_ready(address: str) -> bool:
+    try:
+        with closing(http.client.HTTPConnection(address, timeout=SERVE_DEADLINE_S)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == http.client.OK
+    except (OSError, http.client.HTTPException):
+        return False
