@@ -230,6 +230,14 @@ class WebSocketConnection(WebSocketsSansIOProtocol):
         self._places.leave(self.transport)
         super().connection_lost(exc)
 
+    def data_received(self, data: bytes) -> None:
+        """Refuse a handshake that older versions of websockets cannot parse. They would leave the connection open."""
+        super().data_received(data)
+        if not self.handshake_initiated and self.conn.handshake_exc is not None and not self.transport.is_closing():
+            status = HTTPStatus.BAD_REQUEST if data.startswith(b"GET ") else HTTPStatus.METHOD_NOT_ALLOWED
+            self.transport.write(_written(_refused_handshake([_VERSION], status)))
+            self.transport.close()
+
     def handle_ping(self) -> None:
         """Answer a ping, but not while the client does not read.
 
