@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence, Set, ValuesView
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set, ValuesView
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache, lru_cache
@@ -69,4 +69,9 @@ def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
     def binary(value: bytes, _: object = None) -> str:
         return f"_binary X'{value.hex()}'"
 
-    return {**converters.encoders, str: string, bytes: binary, bytearray: binary, memoryview: binary}
+    def sequence(values: Iterable[object], mapping: object) -> str:
+        """For `IN :ids`. The driver's own left this table in PyMySQL 1.2."""
+        return f"({','.join(converters.escape_item(one, 'utf8mb4', mapping) for one in values)})"
+
+    sequences = dict.fromkeys((tuple, list, set, frozenset), sequence)
+    return {**converters.encoders, **sequences, str: string, bytes: binary, bytearray: binary, memoryview: binary}
