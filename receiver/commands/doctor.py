@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 _GRANTS: Final = Statement("SHOW GRANTS")
+_OUTBOX: Final = Statement("SELECT 1 FROM receiver_outbox LIMIT 1")
+_ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT CURRENT_ROLE()")
 
 
@@ -77,6 +80,12 @@ _UNPROVEN: Final = Check(
     check="COMMIT",
     detail="not tested, because no event is stored yet, or other sessions have locked all",
     advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
+)
+_HIDDEN_OUTBOX: Final = Check(
+    state=State.OK,
+    check="outbox",
+    detail="not relayed, because the account may not read receiver_outbox",
+    advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
 )
 _UNTRIED: Final = Check(
     state=State.WARNING,
@@ -170,18 +179,29 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                     todo = advice.for_problem(problem)
                     yield Check(state=State.FAILED, check=name, detail=str(problem), advice=todo)
             except DatabaseError as error:
-                yield Check(state=State.FAILED, check=name, detail=str(error), advice=_about(error, dsn))
+                yield Check(state=State.FAILED, check=name, detail=str(error), advice=await _about(error, lane))
                 if name == "server and tables":
                     return
             else:
                 yield untested if skipped else Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
+        if await _outbox_is_hidden(lane):
+            yield _HIDDEN_OUTBOX
         if settings is not None and subscribed:
             yield await _binding(lane, settings)
         if settings is not None and settings.handler is not None:
             async for found in _handler(lane):
                 yield found
+
+
+async def _outbox_is_hidden(lane: Lane) -> bool:
+    """With privileges on single tables, MySQL does not tell whether there is an outbox, so this is no warning."""
+    try:
+        await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
+    except DatabaseError as error:
+        return error.errno == TABLE_DENIED
+    return False
 
 
 async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
@@ -211,11 +231,13 @@ async def _handler(lane: Lane) -> AsyncIterator[Check]:
         yield Check(state=State.FAILED, check="your function", detail=str(error))
 
 
-def _about(error: DatabaseError, dsn: DSN) -> str | UnsetType:
+async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
     if error.kind is Kind.UNCONFIRMED:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
-        return f"as an administrator, run: GRANT SELECT, INSERT, UPDATE ON `{dsn.database}`.* TO the account"
+        with suppress(DatabaseError):
+            ((database, account),) = await lane.read(lambda tx: tx.fetch(_ACCOUNT), budget_s=CALL_S)
+            return advice.grant(database, account)
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
     # The message already says what to do if there is no connection.
