@@ -76,7 +76,7 @@ packages := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
 $(lowest)/.installed: $(installed) tests/support/lowest.py
 	@$(venv)/bin/python -m venv --clear --without-pip $(lowest)
 	@$(venv)/bin/python -m tests.support.lowest >$(lowest)/constraints.txt
-	@$(pip_lowest) --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing]' opentelemetry-sdk >&2
+	@$(pip_lowest) --no-compile --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing]' opentelemetry-sdk >&2
 	@$(venv)/bin/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!a})")' \
 	  >"$$($(lowest)/bin/python $(packages))/shared.pth"
 	@touch $@
