@@ -32,7 +32,7 @@ _WHOLE: Final = re.compile(f"(?:{_PART.pattern}){{1,5}}")
 _FORM: Final = "a duration such as 500ms, 90s, 1h30m or 7d"
 
 
-class Duration(click.ParamType[timedelta]):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
     """A duration between two limits."""
 
     name = "duration"
