@@ -24,7 +24,7 @@ from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.observe import restores
-from receiver.observe.mistakes import record
+from receiver.observe.mistakes import note_handler, record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
 from receiver.outbox.relay import Relay
@@ -234,6 +234,7 @@ async def _check_both(
         # A lane connects again without an outage, so each connection is checked.
         lanes.hosts.admit = partial(admit, binding, settings)
     await admission.prepare(probe.lane, subscription)
+    await note_handler(probe.lane, settings, admission.names.others)
     await restores.forget(probe.lane, settings.scope)  # a start says that the restore is over
     if not admission.names.others and (names := await probe.other_names()):
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.

@@ -74,6 +74,11 @@ def load_handler(name: str) -> OnResult:
     return cast("OnResult", found)
 
 
+def line_of_handler(handler: OnResult) -> str | None:
+    """Return where a function is defined, or where a router was made."""
+    return line_of_router(handler) if isinstance(handler, Router) else Function(handler).line
+
+
 class Handler:
     """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.OnResult`."""
 

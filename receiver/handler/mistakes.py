@@ -28,8 +28,10 @@ class Kind(StrEnum):
 _TEXTS: Final = {
     Kind.OUTSIDE_WRITE: (
         "Your handler writes through another connection",
-        "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
-        f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.',
+        (
+            "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
+            f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.'
+        ),
     ),
     Kind.LATE_WRITE: (
         "Your handler used its transaction after it had returned,",
@@ -41,8 +43,10 @@ _TEXTS: Final = {
     ),
     Kind.SECOND_NAME: (
         "A receiver with another name, on the same queue and database, also uses your handler",
-        "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"
-        " RECEIVER_NAME, and a receiver for another purpose needs its own RECEIVER_HANDLER.",
+        (
+            "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"
+            " RECEIVER_NAME, and a receiver for another purpose needs its own RECEIVER_HANDLER."
+        ),
     ),
 }
 

@@ -169,7 +169,7 @@ def outbox_advice(error: BaseException) -> str:
         case (1048, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: give each task its own key"
         case (1146, str(message)) if f".{receiver_outbox.name}'" in message:
-            return "the database has no outbox: use the receiver's database, and run `receiver migrate` or Django's migrate"
+            return "the database has no outbox: use the receiver's, and run `receiver migrate` or Django's migrate"
     return ""
 
 

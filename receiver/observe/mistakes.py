@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -10,12 +11,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.runtime.logs import get_logger
+from receiver.handler.call import line_of_handler
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.inbox import state
-from receiver.inbox.access import Rows, if_migrated
+from receiver.inbox.access import Rows, if_migrated, sql
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
     from datetime import datetime
     from typing import Never
 
@@ -31,6 +34,13 @@ PAUSE_S: Final = 1.0
 """A handler can make a mistake for every event, so they are written at most this often."""
 
 _PREFIX: Final = "mistake:"
+_LINE: Final = "handler_line"
+_SAME_LINE: Final = sql(
+    f"SELECT consumer_name FROM receiver_state WHERE queue_id = $queue_id AND name = '{_LINE}' AND value = $line"  # noqa: S608
+    " AND consumer_name NOT IN ($names) LIMIT 1"
+)
+
+_log: Final = get_logger(__name__)
 
 
 class Recorded(NamedTuple):
@@ -58,17 +68,44 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
         await asyncio.sleep(PAUSE_S)
 
 
+async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
+    """Remember where the handler is defined. At a name's first start, record a mistake if another name has it too.
+
+    That can be intended, so it is not refused, and is not recorded again. Raises NotCommitted. Safe to cancel.
+    """
+    line = None if settings.handler is None else line_of_handler(settings.handler)
+    if line is None or await state.usable(lane) is not None:
+        return
+    before = await lane.read(lambda tx: state.read(tx, settings.scope, _LINE), budget_s=state.CALL_S)
+
+    async def work(transaction: Transaction) -> None:
+        asked = {
+            "queue_id": settings.scope["queue_id"],
+            "line": line,
+            "names": [settings.consumer_name, *earlier_names],
+        }
+        if await transaction.fetch(_SAME_LINE, asked) and before is None:
+            mistake = Mistake(Kind.SECOND_NAME, line)
+            _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
+            await _write(settings.scope, {mistake: msgspec.json.encode([*mistake, ""]).decode()}, transaction)
+        await state.write(transaction, settings.scope, _LINE, line)
+
+    if before != line:
+        with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
+            await lane.run(work, budget_s=state.CALL_S)
+
+
 async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Recorded]:
     """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
-    pattern = f"{_PREFIX}{Kind.LATE_WRITE if settings.mistakes.accept_outside_writes else ''}%"
-    reading = Rows(lane, settings.scope, state.CALL_S).fetch(state.NAMED_LIKE, pattern=pattern, most=MOST)
+    reading = Rows(lane, settings.scope, state.CALL_S).fetch(state.NAMED_LIKE, pattern=f"{_PREFIX}%", most=MOST)
     found = []
     for _, value, at in await if_migrated(reading) or ():
         try:
             kind, line, event_id = msgspec.json.decode(value, type=tuple[Kind, str, str])
         except msgspec.MsgspecError:
             continue  # a later version has written it
-        found.append(Recorded(Mistake(kind, line), event_id, at))
+        if not (kind is Kind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
+            found.append(Recorded(Mistake(kind, line), event_id, at))
     return found
 
 

@@ -195,11 +195,12 @@ def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
 
 
 def _mistake(recorded: Recorded) -> Problem:
+    event = f", for event {recorded.event_id}" if recorded.event_id else ""
     return Problem(
         source="handler",
         title=recorded.mistake.title,
-        advice=f"{recorded.mistake.advice} It last happened at {recorded.at:%Y-%m-%d %H:%M:%S} UTC, for event"
-        f" {recorded.event_id}. When you have restarted the receiver and checked your rows, run:",
+        advice=f"{recorded.mistake.advice} It last happened at {recorded.at:%Y-%m-%d %H:%M:%S} UTC{event}."
+        " When you have restarted the receiver and checked your rows, run:",
         command="receiver dismiss",
         section="ReceiverHandlerMistake",
         urgent=True,

@@ -16,7 +16,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from orbit.mysql.dsn import DSN
-from receiver import Router, testing
+from receiver import Receiver, Router, testing
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Kind, Mistakes
 from receiver.inbox.outcome import HandlerFailed
@@ -24,7 +24,14 @@ from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import business
 from tests.support.receiver.library import engine_of
 from tests.support.receiver.notes import Note, add, apply, apply_together, event_of, notes
-from tests.support.receiver.process import ReceiverProcess, cancelled_task, message, outcome, until_deliveries
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    message,
+    outcome,
+    subscribe,
+    until_deliveries,
+)
 
 pytestmark = pytest.mark.usefixtures("lane")
 
@@ -317,6 +324,20 @@ async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed
     before, dismissed, after = await ran("status", "dismiss", "status", variables=variables)
     assert (accepted.code, before.code, dismissed.out, after.code) == (0, 1, "dismissed=1\n", 0)
     assert logged["reason"] in before.said[0]
+
+
+async def test_a_second_name_with_the_same_handler_is_reported_once(variables, api, ran):
+    async def start_and(*commands, name, function):
+        own = {"RECEIVER_NAME": name, "RECEIVER_HANDLER": f"{business.__name__}:{function}"}
+        subscriptions[name] = own["ORBIT_SUBSCRIPTION_ID"] = subscriptions.get(name) or await subscribe(api)
+        async with Receiver(variables=variables | own):
+            return [one.code for one in await ran(*commands, variables=variables | own)]
+
+    subscriptions = {}
+    await start_and(name="shop", function="on_result")
+    assert await start_and("status", name="audit", function="on_own_connection") == [0]
+    assert await start_and("status", "dismiss", name="typo", function="on_result") == [1, 0]
+    assert await start_and("status", name="typo", function="on_result") == [0]
 
 
 async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(
