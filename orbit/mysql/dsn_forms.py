@@ -43,6 +43,7 @@ _IGNORED: Final = re.compile(
     "|checkconnliveness|rejectreadonly|allow(native|old|cleartext)passwords|allowallfiles|(tx|transaction)isolation"
     "|allowpublickeyretrieval"
 )
+_MAY_BE_EMPTY: Final = frozenset({"password"})
 _ON: Final = frozenset({"1", "true", "yes", "on"})
 _OFF: Final = frozenset({"0", "false", "no", "off"})
 
@@ -79,7 +80,7 @@ def read_options(query: str) -> dict[str, str]:
             shown = "password" not in options and re.fullmatch(r"[\w.-]{1,64}", written, re.ASCII)
             which = written if shown else f"number {position}"
             raise ValueError(f"the option {which} is unknown; there are {', '.join(_OURS)}")
-        if name in options or not (value or name == "password"):
+        if name in options or not (value or name in _MAY_BE_EMPTY):
             raise ValueError(f"{written} is empty or given twice")
         if "\N{REPLACEMENT CHARACTER}" in value:
             raise ValueError(f"{written} is not UTF-8")

@@ -54,7 +54,9 @@ Orbit and your app are running. Export the variables above in another terminal, 
   orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'
 
 Press Ctrl-C to stop. This removes all data."""
-_TRY_COMMAND: Final = "\nOrbit is running until your command ends; `exit` ends a shell. This removes all data."
+_TRY_COMMAND: Final = """
+Orbit is running until your command ends; `exit` ends a shell. This removes all data.
+For another terminal, `export -p | grep -E 'ORBIT_|RECEIVER_'` prints the variables."""
 
 
 @click.command(
@@ -134,6 +136,8 @@ def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, *, worker: bo
         if app.on_result is not None:
             # Commands such as `receiver replay` need it too.
             os.environ["RECEIVER_HANDLER"] = started.variables["RECEIVER_HANDLER"] = app.on_result
+        else:
+            _say(f"{module} has no function `on_result`, so results only reach the receiver's own tables")
         create_tables(app, sandbox.receiver_dsn)
     if worker:
         if app is None or app.runner is None:

@@ -46,6 +46,8 @@ async def bind(settings: ConsumeSettings) -> None:
     write_lines(_line(bound))
     if before is not UNSET and before != bound:
         say(f"before: {_line(before)}")
+        if before.handler and not bound.handler:
+            say("results are now stored without your handler; to undo that, set RECEIVER_HANDLER and run this again")
         if before.handler and before.name != bound.name:
             say(f"your handler does not get the results again that this database has stored as {before.name}")
             if after.earlier_names is UNSET:

@@ -96,7 +96,10 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
     write_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
     if done.applied and settings.handler is None:
-        say("RECEIVER_HANDLER is not set; if your own tables need these results, run `receiver reprocess`")
+        say(
+            "RECEIVER_HANDLER is not set; if your own tables need these results, run `receiver reprocess`. It passes"
+            " all stored results to a function, so that must skip those whose rows exist"
+        )
     if done.pruned:
         say("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if done.gone:

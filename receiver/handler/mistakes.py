@@ -30,7 +30,7 @@ _TEXTS: Final = {
         "Your handler writes through another connection",
         (
             "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
-            f' or add "receiver.django" to INSTALLED_APPS. If that is intended, set {ACCEPT_VARIABLE}=1.'
+            f' or with Django, install the app "receiver.django". If it is intended, set {ACCEPT_VARIABLE}=1.'
         ),
     ),
     Kind.LATE_WRITE: (

@@ -84,10 +84,12 @@ async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Seq
             "line": line,
             "names": [settings.consumer_name, *earlier_names],
         }
-        if await transaction.fetch(_SAME_LINE, asked) and before is None:
+        if (other := await transaction.fetch_one(_SAME_LINE, asked)) and before is None:
             mistake = Mistake(Kind.SECOND_NAME, line)
             _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
-            await _write(settings.scope, {mistake: msgspec.json.encode([*mistake, ""]).decode()}, transaction)
+            values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
+            for name in sorted((settings.consumer_name, other[0])):  # nobody watches a name that is a typing mistake
+                await _write(settings.scope | {"consumer_name": name}, values, transaction)
         await state.write(transaction, settings.scope, _LINE, line)
 
     if before != line:

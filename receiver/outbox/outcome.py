@@ -35,7 +35,8 @@ DAMAGED: Final = Outcome(State.REFUSED, "somebody has changed the column request
 AMBIGUOUS: Final = Outcome(
     State.REFUSED,
     "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
-    " ORBIT_QUEUE_ID. With the credentials of its queue, run: receiver outbox retry --to-this-queue",
+    " ORBIT_QUEUE_ID. After a restore, it may already have gone to its queue, and would run again in another."
+    " With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
 )
 FORGOTTEN: Final = Outcome(
     State.REFUSED,

@@ -7,11 +7,13 @@ import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
+from pymysql.constants.SERVER_STATUS import SERVER_STATUS_IN_TRANS
 from sqlalchemy import Engine, Insert, bindparam, event, func, literal_column, null
 from sqlalchemy.ext.compiler import compiles
 
 from orbit.mysql.statement import bound
 from orbit.runtime.logs import get_logger
+from orbit.sdk import InvalidRequest
 from receiver.handler.guard import NotAllowed
 from receiver.handler.transaction import CURRENT
 from receiver.inbox.schema import outbox_advice, receiver_outbox
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 NOT_EXECUTED: Final = (
     "outbox.task() only makes a statement, and it was never executed: pass it to execute() of SQLAlchemy or of the"
-    " handler's transaction, or with Django, call receiver.django.outbox.submit"
+    " handler's transaction, with await if that is async. With Django, call receiver.django.outbox.submit"
 )
 
 BEFORE_TASK: Final[set[Callable[[], object]]] = set()
@@ -122,3 +124,13 @@ def _explain(context: ExceptionContext) -> None:
     """MySQL's own words for these errors do not say what is wrong."""
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
+
+
+@event.listens_for(Engine, "do_execute")
+def _require_transaction(_cursor: object, _text: str, _values: object, context: Any) -> None:
+    """With autocommit, the task would be submitted although the application rolls back, or fails a moment later."""
+    if isinstance(context.invoked_statement, _Upsert):
+        driver = context.root_connection.connection.driver_connection
+        commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
+        if commits and not getattr(driver, "server_status", 0) & SERVER_STATUS_IN_TRANS:
+            raise InvalidRequest("outbox.task needs a transaction, but this connection has autocommit")

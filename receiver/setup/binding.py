@@ -37,9 +37,14 @@ if TYPE_CHECKING:
 DATABASE_ID: Final = "database_id"
 HANDLER: Final = "handler"
 REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
+NAME_HANDLER: Final = (
+    "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. Only if you have"
+    " removed the handler for good, run: receiver bind"
+)
 OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
 UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
+_NO_ROWS: Final = "so your rows would not be written"
 _TRIES: Final = 4
 _PAUSE_S: Final = 0.1
 # With the port, because servers that were copied from one data directory share their UUID.
@@ -75,7 +80,7 @@ def refusal(bound: Binding | None, database: Database, *, name: str, handler: bo
         unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
         return f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
     if not handler and (database.handler or (bound is not None and bound.handler)):
-        return f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, so your rows would not be written"
+        return f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, {_NO_ROWS}"
     return None
 
 
@@ -223,7 +228,7 @@ async def unless_older(call: Awaitable[T]) -> T | None:
 
 def _require(bound: Binding | None, database: Database, settings: ConsumeSettings) -> None:
     if reason := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
-        raise BindingRefused(f"{reason}; {REBIND}")
+        raise BindingRefused(f"{reason}; {NAME_HANDLER if reason.endswith(_NO_ROWS) else REBIND}")
 
 
 def _request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:

@@ -31,6 +31,8 @@ def load_named(name: str) -> object:
         problem = f"there is no module {error.name}; it is searched in the current folder too"
     except AttributeError as error:
         problem = f"{module_name} has no {error.name}"
+    except SyntaxError as error:  # its traceback has no line of the module
+        problem = f"{class_name(error)} at {f'{error.filename}:{error.lineno}' if error.filename else line_of(error)}"
     except Exception as error:  # noqa: BLE001 - the module can do anything
         problem = f"{class_name(error)} at {line_of(error)}"
     else:

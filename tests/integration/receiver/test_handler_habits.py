@@ -338,6 +338,7 @@ async def test_a_second_name_with_the_same_handler_is_reported_once(variables, a
     assert await start_and("status", name="audit", function="on_own_connection") == [0]
     assert await start_and("status", "dismiss", name="typo", function="on_result") == [1, 0]
     assert await start_and("status", name="typo", function="on_result") == [0]
+    assert await start_and("status", name="shop", function="on_result") == [1]
 
 
 async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(

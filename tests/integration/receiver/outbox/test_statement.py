@@ -68,6 +68,23 @@ def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset,
     assert [one.payload for one in submitted_sync(dsn=receiver.dsns.run.render())] == [ODD, {}]
 
 
+@pytest.mark.parametrize("options", [{"isolation_level": "AUTOCOMMIT"}, {"connect_args": {"autocommit": True}}])
+async def test_a_connection_with_autocommit_is_refused_outside_of_a_transaction(receiver, engine, options):
+    def blocking():
+        with create_engine(engine.url, poolclass=NullPool, **options).begin() as connection:
+            with pytest.raises(InvalidRequest, match="autocommit"):
+                connection.execute(outbox.task("charge", {}, key="sync"))
+            connection.execute(text("BEGIN"))
+            connection.execute(outbox.task("charge", {}, key="begun"))
+
+    await asyncio.to_thread(blocking)
+    other = create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool, **options)
+    async with AsyncSession(other) as session:
+        with pytest.raises(InvalidRequest, match="autocommit"):
+            await session.execute(outbox.task("charge", {}, key="async"))
+    assert await keys(receiver) == ["begun"]
+
+
 def nested(depth):
     return [nested(depth - 1)] if depth else 0
 
