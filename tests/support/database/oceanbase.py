@@ -21,7 +21,7 @@ CHOSEN = {
     f"{_RECEIVER}/test_handler.py": "handled_once or rolls_back or others_hold or consumer_calls",
     f"{_RECEIVER}/test_handler_sql.py": "with_sqlalchemy or lost_connection",
     f"{_RECEIVER}/test_handler_failures.py": "keeps_no_locks",
-    f"{_RECEIVER}/outbox/test_statement.py": "any_session or TRADITIONAL or commits_with_its_event",
+    f"{_RECEIVER}/outbox/test_statement.py": "any_session or last_row or TRADITIONAL or commits_with_its_event",
     f"{_RECEIVER}/outbox/test_relay.py": "share_a_backlog or open_transactions",
     f"{_RECEIVER}/commands/test_outbox.py": "until_it_is_retried",
     f"{_RECEIVER}/test_demo.py": "every_printed_field",

@@ -57,15 +57,14 @@ async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connectio
 def test_one_key_has_one_content_whatever_the_session(receiver, engine, charset, mode):
     options = {"charset": charset, "sql_mode": mode}
     with create_engine(engine.url, poolclass=NullPool, connect_args=options).begin() as connection:
-        connection.execute(text("DO LAST_INSERT_ID(17)"))
         connection.execute(outbox.task("charge", ODD, key="order-1"))
         connection.execute(outbox.task("charge", dict(reversed(ODD.items())), key="order-1", priority=0))
         connection.execute(outbox.task("charge", {}, key="ORDER-1"))
         for other in ({"payload": {}}, {"payload": ODD, "priority": 1}):
             with pytest.raises(IntegrityError, match="other content"):
                 connection.execute(outbox.task("charge", key="order-1", **other))
-        assert connection.scalar(text("SELECT LAST_INSERT_ID()")) == 17
-    assert [one.payload for one in submitted_sync(dsn=receiver.dsns.run.render())] == [ODD, {}]
+    found = submitted_sync(dsn=receiver.dsns.run.render())
+    assert {one.key: one.payload for one in found} == {"order-1": ODD, "ORDER-1": {}}
 
 
 @pytest.mark.parametrize("options", [{"isolation_level": "AUTOCOMMIT"}, {"connect_args": {"autocommit": True}}])
@@ -83,6 +82,15 @@ async def test_a_connection_with_autocommit_is_refused_outside_of_a_transaction(
         with pytest.raises(InvalidRequest, match="autocommit"):
             await session.execute(outbox.task("charge", {}, key="async"))
     assert await keys(receiver) == ["begun"]
+
+
+def test_the_id_of_the_applications_last_row_stays(receiver):
+    with engine_of(receiver.dsns.admin).begin() as connection:
+        connection.execute(text("CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 17"))
+        connection.execute(text("INSERT INTO orders VALUES ()"))
+        for _ in range(2):
+            connection.execute(outbox.task("charge", {}, key="order-17"))
+            assert connection.scalar(text("SELECT LAST_INSERT_ID()")) == 17
 
 
 def nested(depth):
