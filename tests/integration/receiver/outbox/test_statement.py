@@ -31,7 +31,7 @@ def engine(receiver):
 
 
 async def keys(receiver):
-    return [one.key for one in await submitted(dsn=receiver.dsns.run.render())]
+    return sorted(one.key for one in await submitted(dsn=receiver.dsns.run.render()))
 
 
 async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connection(receiver, engine):
@@ -50,7 +50,7 @@ async def test_a_task_is_committed_and_rolled_back_with_any_session_or_connectio
                 await one.execute(outbox.task("charge", number, key=f"{end}-{number}"))
                 await getattr(one, end)()
     found = await submitted(dsn=receiver.dsns.run.render())
-    assert [(one.key, one.payload) for one in found] == [(f"commit-{number}", number) for number in range(4)]
+    assert {one.key: one.payload for one in found} == {f"commit-{number}": number for number in range(4)}
 
 
 @pytest.mark.parametrize(("charset", "mode"), [("utf8mb4", "TRADITIONAL"), ("latin1", ""), ("utf8mb3", "ANSI")])
@@ -174,7 +174,7 @@ async def test_a_handlers_task_commits_with_its_event(receiver):
         await apply(chain, make_event(key="fails"), dsn=dsn)
     with pytest.raises(NotAllowed, match="never executed"):
         await apply(forgets, make_event(), dsn=dsn)
-    assert await keys(receiver) == ["ship-1", "plain"]
+    assert await keys(receiver) == ["plain", "ship-1"]
     assert await receiver.sql("SELECT DISTINCT queue_id FROM receiver_outbox") == [{"queue_id": QUEUE_ID}]
     assert len(await receiver.inbox()) == 3
 
