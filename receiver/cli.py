@@ -46,7 +46,7 @@ from receiver.consume.run import DRAIN_S, consume, locate
 from receiver.django.config import from_django
 from receiver.settings import DEFAULT_NAME, load, load_consume, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
-from receiver.setup.subscribe import subscribe, window_advice
+from receiver.setup.subscribe import other_names, subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -239,6 +239,11 @@ def _subscribe(settings: Settings) -> None:
         say(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
         say(advice)
+    if others := run(other_names(settings)):
+        say(
+            f"note: {settings.consumer_name} is a receiver beside {', '.join(others)}, and each one gets every result;"
+            " if you meant one of these, correct RECEIVER_NAME"
+        )
     name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
     say(f"next, run: {name}receiver consume")
 

@@ -48,6 +48,7 @@ _NUMBERS: Final = {
     (1048, 1364): ("a column that needs a value got none", _VALUES),
     (1118, 1406, 3150): ("a value is too long for its column", _VALUES),
     (1264, 1441, 1690): ("a number or a date is out of range", _VALUES),
+    (1451, 1452): ("a foreign key refuses the change", _VALUES),
     (3819,): ("a CHECK constraint refuses a value", _VALUES),
 }
 _BY_NUMBER: Final[dict[int | None, tuple[str, str]]] = {
@@ -68,6 +69,11 @@ _BY_KIND: Final = {
 }
 
 READ_ONLY: Final = f"the server is read-only; {_WRITER}"
+
+
+def meaning(errno: int) -> str:
+    """Return only what has happened, for a statement of the user's. It is empty for a rare number."""
+    return _BY_NUMBER[errno][0] if errno in _BY_NUMBER else ""
 
 
 def explanation(errno: int | None, kind: str, detail: str = "") -> str:

@@ -16,8 +16,10 @@ from orbit.terminal.printer import json_option
 from receiver.commands.looking import discards_of_orbit
 from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
+from receiver.outbox.rows import Outbox
 from receiver.repair.loss.check import LossCheck
 from receiver.repair.verify.examine import examine
+from receiver.repair.verify.outbox import lost_tasks
 from receiver.repair.verify.platform import compare
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
@@ -35,8 +37,8 @@ if TYPE_CHECKING:
 @click.option(
     "--platform",
     is_flag=True,
-    help="Also find results that Orbit does not deliver any more, but that are not stored, and views that"
-    " disagree with Orbit. This needs the same settings as consume.",
+    help="Also find results that Orbit does not deliver any more, but that are not stored, views that"
+    " disagree with Orbit, and tasks of the outbox that Orbit has lost. This needs the same settings as consume.",
 )
 @click.option(
     "--ignore",
@@ -94,6 +96,8 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
                 check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare(client, settings.subscription_id, reader, scope, check):
+                    yield scope, faults
+                async for faults in lost_tasks(client, Outbox(lane, scope.queue_id), check.gone.removed_until):
                     yield scope, faults
                 if until := await check.gone.removed_until():
                     clear_line()

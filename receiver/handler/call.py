@@ -25,6 +25,7 @@ from sqlalchemy.exc import StatementError
 from orbit import tracing
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
+from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
@@ -202,10 +203,10 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
         errno = errno_of(cause)
     elif type(cause).__module__ == "django.db.utils":
         errno = next((number for number in cause.args[:1] if type(number) is int), None)
-    if errno is not None:
-        reason = reason or outbox_advice(cause)
     if errno in DENIED:
         reason = reason or "the account lacks a privilege: GRANT it"
+    if errno is not None:
+        reason = reason or outbox_advice(cause) or meaning(errno)
     line = line_of(failure)
     if line == "an unknown line" or any(part in line for part in _NOT_THEIRS):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error

@@ -11,9 +11,12 @@ Undecided              the database has not stored the event in time, or has not
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from orbit.mysql.explanations import meaning
 
 if TYPE_CHECKING:
     from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
@@ -159,6 +162,12 @@ class HandlerFailed(EventRefused):
 
     def __str__(self) -> str:
         return f"the handler failed for event {self.event_id}: {self.cause}"
+
+
+def meaning_of(signature: str) -> str:
+    """Return what the MySQL error in the signature of a HandlerFailed means, or an empty text."""
+    found = re.search(r" with MySQL error (\d{1,5}) at ", signature)
+    return meaning(int(found[1])) if found else ""
 
 
 class Undecided(Exception):

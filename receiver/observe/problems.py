@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.terminal.shell import option
-from receiver.inbox.outcome import Outcome
+from receiver.inbox.outcome import Outcome, meaning_of
 from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
@@ -266,6 +266,8 @@ def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
         repair = _REPAIR if _of_handler(cause) else "Remove the cause; `receiver quarantine list` has the details."
+        if what := meaning_of(cause):
+            repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
         advice = f"{_EVERY}. {repair} {run}" if every and _of_handler(cause) else f"{repair} {run}"
     stopped = _STOPPED if expired and backlog.stopped else ""
     return Problem(

@@ -165,9 +165,14 @@ class Outbox:
     async def resubmit(self) -> int:
         """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number."""
         count = 0
-        async for _, unanswered in self._submitted(await self.now()):  # the relay submits them again meanwhile
-            count += await self._change(RESUBMIT, unanswered)
+        async for entries in self.unanswered():
+            count += await self._change(RESUBMIT, entries)
         return count
+
+    async def unanswered(self) -> AsyncIterator[list[Entry]]:
+        """Return pages of this queue's rows that were submitted by now, and whose tasks have no stored result."""
+        async for _, entries in self._submitted(await self.now()):  # the relay goes on meanwhile
+            yield entries
 
     async def done(self, before: datetime) -> AsyncIterator[list[Entry]]:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""

@@ -53,15 +53,28 @@ async def subscribe(settings: Settings) -> Subscription:
         return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
 
 
+async def other_names(settings: Settings) -> list[str]:
+    """Return the names of the queue's other receivers, as far as the credential may see them. Raises OrbitError."""
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        page = await _visible(client)
+    names = {} if page is None else _receivers(page, settings.credentials.queue_id)
+    return sorted(set(names.values()) - {settings.consumer_name})
+
+
 async def _renamed(client: OrbitClient, name: str) -> Subscription | None:
     """Return the subscription that `receiver bind` has given this name. A new one would lack its waiting results."""
+    found = page.subscriptions if (page := await _visible(client)) else ()
+    return next((one for one in found if one.earlier_names and one.binding and one.binding.name == name), None)
+
+
+async def _visible(client: OrbitClient) -> SubscriptionPage | None:
+    """Return the subscriptions, or None without events:read, which subscribing does not need."""
     try:
-        found = (await client.list_subscriptions()).subscriptions
+        return await client.list_subscriptions()
     except HTTPError as error:
         if error.code != "PERMISSION_DENIED":
             raise
         return None
-    return next((one for one in found if one.earlier_names and one.binding and one.binding.name == name), None)
 
 
 async def located(settings: ConsumeSettings) -> ConsumeSettings:

@@ -50,6 +50,8 @@ class Problem(StrEnum):
     """A view differs from Orbit's copy of its event."""
     TWO_ENDS = "two_ends"
     """A task that had ended has a later result, so Orbit went back and the handler has had both."""
+    TASK_LOST = "task_lost"
+    """The outbox has a task as submitted, but it has no result, and Orbit does not have it."""
     NOT_COMPARED = "not_compared"
     """Orbit cannot tell what the inbox should have, and there is reason to ask."""
 

@@ -297,6 +297,7 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
         (status,) = await shop.run(f"status --http {monitoring['address']}")
     (problem,) = [one for one in status["problems"] if "every event" in one]
     assert f"1146 at {business.__file__}:" in problem
+    assert "is missing" in problem
 
 
 async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):

@@ -94,6 +94,21 @@ async def test_after_a_restore_of_orbit_only_tasks_without_a_result_come_back(ap
         await api.cancel((await application.until(answered="submitted"))["answered"]["task_id"])
         await eventually(lambda: application.sql("SELECT 1 FROM receiver_task_views"))
         await forget(application, "answered", "lost")
+        verify = "verify --platform --json --ignore view_ahead"
+        (before,) = await ran(verify, variables=application.variables)
         (done,) = await ran("outbox resubmit", variables=application.variables)
         await application.all_submitted()
+    assert (before.code, [(one["problem"], one["key"]) for one in before.objects]) == (1, [("task_lost", "lost")])
     assert (done.out, await application.tasks()) == ("resubmitted=2\n", ["known", "lost"])
+    assert (await ran(verify, variables=application.variables))[0].code == 0
+
+
+async def test_a_task_that_the_retention_has_removed_is_not_lost(application, ran):
+    await application.commit("removed")
+    async with application.receiver():
+        await application.all_submitted()
+    await forget(application, "removed")
+    (unexplained,) = await ran("verify --platform", variables=application.variables)
+    await sql(application.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", application.queue_id)
+    (explained,) = await ran("verify --platform", variables=application.variables)
+    assert (unexplained.code, explained.code) == (1, 0)

@@ -215,6 +215,18 @@ async def test_without_the_permission_rows_wait_and_results_are_still_stored(rec
     assert "tasks:submit" in found["one"]["reason"]
 
 
+async def test_verify_does_not_pass_for_tasks_that_it_may_not_read(receiver, platform_dsn, node, tmp_path, ran):
+    permissions = [one for one in Permission if one is not Permission.TASKS_READ]
+    credentials = await fresh_credentials(platform_dsn, permissions=permissions)
+    application = await application_of(receiver, platform_dsn, node, tmp_path, credentials)
+    (unused,) = await ran("verify --platform", variables=application.variables)
+    await application.commit("one", "two")
+    async with application.receiver():
+        await application.all_submitted()
+    (used,) = await ran("verify --platform --json", variables=application.variables)
+    assert (unused.code, used.code, [one["problem"] for one in used.objects]) == (0, 1, ["not_compared"])
+
+
 async def application_of(receiver, platform_dsn, node, folder, credentials):
     api = Api(node.base_url, credentials)
     async with api.http:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
 from receiver import Receiver
-from receiver.settings import load, load_consume
+from receiver.settings import DEFAULT_NAME, load, load_consume
 from receiver.setup.subscribe import located, subscribe
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import Commands
@@ -51,6 +51,7 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
     assert first == again
     assert first[2][0] == "the tables already exist and were not changed; after an upgrade, run: receiver migrate"
     assert (other[0], other[1] != first[1]) == (0, True)
+    assert f"beside {DEFAULT_NAME}," in other[2][-2]
     assert (without[0], without[1]) == (1, "")
 
     command = first[2][-1].removeprefix("next, run: ").split()
