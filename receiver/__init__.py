@@ -1,20 +1,21 @@
 """The receiver: event -> store -> acknowledge. Task results from Orbit in your own MySQL, each exactly once.
 
+cli                 the command `receiver`
 service, testing    the receiver as a library, and the tests of handlers
-cli, commands/      the command line
-django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
+commands/           the commands other than init, demo and consume
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems and the page
 repair/             replay, reprocess, verify and prune
 quarantine/         the events that were refused, for a person to look at
+django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 outbox/             the tasks that an application commits, and the relay that submits them
 setup/              the tables, the subscription, and the checks before the first event
 settings            the environment variables
 handler/            the user's function, and the SQLAlchemy objects that it gets
-inbox/              the two tables, the one transaction over them, and the queue in front of it
+inbox/              the schema, the one transaction over the inbox and the views, and the queue in front of it
 
 Each imports only what stands below it, but `observe` and `repair` also use each other.
-It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. No other package imports it.
+It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. In `orbit`, only the launcher loads it.
 """
 
 from importlib import import_module
