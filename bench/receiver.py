@@ -7,8 +7,10 @@ import os
 import re
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -21,7 +23,6 @@ from receiver.settings import DEFAULT_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from bench.harness.agent import Agent
     from bench.orbit import Orbit
@@ -197,3 +198,23 @@ def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settin
         for _ in range(processes):
             stack.enter_context(orbit.counting("receiver", receiver.start()))
         yield receiver
+
+
+def run_command(orbit: Orbit, command: str, **settings: str) -> tuple[float, float]:
+    """Run a command of `receiver` to its end. Return its seconds, with its start, and its peak memory in MiB."""
+    path, begun = orbit.folder / "command.log", time.monotonic()
+    with path.open("wb") as log:
+        words = [sys.executable, "-c", START, *command.split()]
+        process = spawn(words, environ=orbit.environ | settings, folder=ROOT, stderr=log)
+    try:
+        peak = None
+        # The kernel's count for a child that has ended would include this process's memory, from before the exec.
+        while (code := process.poll()) is None:
+            peak = re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process.pid}/status").read_text()) or peak
+            time.sleep(0.02)
+        took_s = time.monotonic() - begun
+    finally:
+        end(process)
+    if code or peak is None:
+        raise AgentFailed(f"receiver {command} has failed\n{tail(path)}")
+    return took_s, int(peak[1]) / 1024

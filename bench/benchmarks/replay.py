@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import re
-import sys
-import time
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.harness.agent import ROOT, AgentFailed
+from bench.harness.agent import AgentFailed
 from bench.harness.rounds import Run, Sample, Side
 from bench.orbit import running_orbit
-from bench.receiver import START, running_receiver
-from orbit.sandbox.processes.child import end, spawn, tail
+from bench.receiver import run_command, running_receiver
 
 if TYPE_CHECKING:
     from bench.harness.agent import Agent
@@ -63,24 +58,8 @@ def _replay(orbit: Orbit, producer: Agent, count: int) -> Sample:
         receiver.gather(count)
     ((subscription_id,),) = orbit.sql("SELECT subscription_id FROM subscriptions ORDER BY created_at DESC LIMIT 1")
     orbit.sql("UPDATE deliveries SET state = 'ACKED', acked_at = created_at")
-    path = orbit.folder / "replay.log"
-    begun = time.monotonic()
-    with path.open("wb") as log:
-        process = spawn(
-            [sys.executable, "-c", START, "replay", "--missing"],
-            environ=orbit.environ | {"ORBIT_SUBSCRIPTION_ID": subscription_id},
-            folder=ROOT,
-            stderr=log,
-        )
-    try:
-        peak = None
-        while (code := process.poll()) is None:
-            peak = re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process.pid}/status").read_text()) or peak
-            time.sleep(0.02)
-        took_s = time.monotonic() - begun
-    finally:
-        end(process)
+    took_s, mib = run_command(orbit, "replay --missing", ORBIT_SUBSCRIPTION_ID=subscription_id)
     ((stored,),) = orbit.sql(f"SELECT COUNT(*) FROM `{orbit.sandbox.receiver_dsn.database}`.receiver_inbox")
-    if code or stored != count or peak is None:
-        raise AgentFailed(f"the replay has stored {stored} of {count} events\n{tail(path)}")
-    return Sample({"events/s": count / took_s}, facts={"MiB": int(peak[1]) / 1024})
+    if stored != count:
+        raise AgentFailed(f"the replay has stored {stored} of {count} events")
+    return Sample({"events/s": count / took_s}, facts={"MiB": mib})

@@ -47,7 +47,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Acknowledged events are missing. Run `receiver replay --missing` to bring them back."
+          summary: "Acknowledged events are missing. `receiver status` says how to bring them back."
           runbook_url: "docs/operations.md#receivereventsmissing"
       - alert: ReceiverHandlerMistake
         expr: receiver_handler_mistakes_total > 0

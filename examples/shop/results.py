@@ -18,7 +18,7 @@ async def on_result_with_webhook(transaction: Transaction, event: Event) -> None
         return
     await on_result(transaction, event)
     if event.state == "SUCCEEDED":
-        # Orbit repeats this task until the warehouse has accepted it.
+        # Orbit repeats this task if the warehouse does not accept it.
         task = outbox.task(
             "shop.webhook", {"paid": event.key}, key=f"paid-{event.key}", idempotent=True, max_attempts=50
         )

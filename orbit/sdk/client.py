@@ -391,7 +391,7 @@ class OrbitClient(ScheduleMethods):
             after = page.next
 
     async def grant(self, operation_key: str, delivery_id: str, /, attempts: int) -> DeliveryRecord:
-        """Give a delivery more attempts, in any state. Safe to repeat with the same key and number."""
+        """Give more attempts to a delivery that is not acknowledged or discarded. Safe to repeat with the same key."""
         path = f"/v1/deliveries/{checked_id(delivery_id, 'delivery_id')}/grant"
         body = GrantAttempts(attempts=attempts)
         return await self._http.call("POST", path, DeliveryRecord, body=body, operation_key=operation_key)

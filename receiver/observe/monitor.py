@@ -205,9 +205,8 @@ class Monitor:
             self._mistakes.count,
         )
         if self.loss.missing is not None:
-            yield metrics.gauge(
-                "receiver_missing_events", "At least so many acknowledged events are not stored.", self.loss.missing
-            )
+            lost = self.loss.missing + self.loss.gone
+            yield metrics.gauge("receiver_missing_events", "At least so many acknowledged events are not stored.", lost)
         if waiting is not None:
             yield metrics.gauge(
                 "receiver_quarantined_events", "Refused events that wait for a person, of all instances.", waiting

@@ -357,7 +357,7 @@ class DeliveryRecord(Struct, frozen=True, kw_only=True):
 
 
 class GrantAttempts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/deliveries/{delivery_id}/grant: more attempts for a delivery in any state."""
+    """POST /v1/deliveries/{delivery_id}/grant: more attempts for a delivery that is not acknowledged or discarded."""
 
     attempts: Annotated[int, Meta(ge=1, le=100)]
 

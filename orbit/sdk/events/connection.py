@@ -78,7 +78,7 @@ class EventConnection:
 
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
-        if not self._delays:  # such a node would end the connection
+        if not self._delays:  # such a node would refuse the release
             releases = [replace(one, delay=None) for one in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts

@@ -122,7 +122,7 @@ def tls_context(
 ) -> ssl.SSLContext | None:
     """Return the TLS settings for HTTP and WebSocket, or None for http.
 
-    Without `given`, use the system's certificate authorities (OpenSSL's SSL_CERT_FILE adds a private one), and show
+    Without `given`, use the system's certificate authorities (OpenSSL's SSL_CERT_FILE replaces them), and show
     `certificate` to a server that asks for one. Raise InvalidConfiguration for a context that does not verify the
     certificate and the host name, and for a file that cannot be used.
     """

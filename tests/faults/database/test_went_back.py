@@ -9,9 +9,11 @@ import httpx
 import pytest
 
 from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
 from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
+from orbit.server.services.retention import Retention
 from receiver.commands.status import collect
 from receiver.inbox.state import note_pruned
 from receiver.repair.loss.check import LossCheck
@@ -107,6 +109,22 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
     (verified,) = await ran("verify --platform --json", variables=variables)
     found = {one["task_id"]: one["problem"] for one in verified.objects if one["key"]}
     assert found == {late[0]: "view_ahead", late[1]: "view_differs"}
+
+
+async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
+    receiver, variables, results, platform_dsn, api
+):
+    async with hasty(variables):
+        await results(2)
+    await receiver.sql("DELETE FROM receiver_inbox")
+    await sql(platform_dsn, "UPDATE queues SET retention_days = 0 WHERE queue_id = %s", api.queue_id)
+    async with LanePool(platform_dsn, 1, name="retention") as pool:
+        await Retention(pool, 60).run_once()
+    async with hasty(variables, "--http", "127.0.0.1:0") as process, httpx.AsyncClient(trust_env=False) as http:
+        await process.logged(message("events lost for good"))
+        (monitoring,) = await process.logged(message("monitoring"))
+        metrics = await http.get(f"http://{monitoring['address']}/metrics", timeout=30)
+    assert "receiver_missing_events 2" in metrics.text
 
 
 async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):

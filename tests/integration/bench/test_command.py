@@ -56,3 +56,11 @@ def test_the_code_of_a_commit_can_take_the_place_of_the_reference(tmp_path: Path
     ).stdout.strip()
     assert {line["reference_name"] for line in lines} == {f"Event.parse at {commit}"}
     assert (tmp_path / f"json-against-{commit}.json").exists()
+
+
+def test_sizing_has_a_line_for_each_growing_table_and_each_command():
+    words = [sys.executable, "-m", "bench.sizing", "--orders=40", "--events=50"]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    named = {line.split("`")[1] for line in done.stdout.splitlines() if "`" in line}
+    assert named >= {"tasks", "events", "receiver_inbox", "receiver_outbox", "receiver verify"}

@@ -127,7 +127,7 @@ FAILURES: Final = (
         "ReceiverEventsMissing",
         {"receiver_missing_events": "0x30 3x60"},
         32,
-        "Acknowledged events are missing. Run `receiver replay --missing` to bring them back.",
+        "Acknowledged events are missing. `receiver status` says how to bring them back.",
     ),
     Failure(
         "ReceiverOutboxWaits",
