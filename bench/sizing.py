@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from bench.orbit import Orbit
 
 AT_A_TIME: Final = 32
-NAME: Final = {"RECEIVER_NAME": "backlog"}
+NAME: Final = "backlog"
 PAGE_BYTES: Final = 16_384
 RESULT_BYTES: Final = 200
 _UNPRUNED: Final = "SELECT 1 FROM {}.receiver_inbox WHERE event LIKE '%xxxxxxxx%' LIMIT 1"
@@ -44,7 +44,7 @@ def main(orders: int, events: int) -> None:
         _store(orbit, events)
         click.echo("\n| command | events a second | peak memory |\n| --- | --- | --- |")
         for command in ("verify", "prune --older-than 1d"):
-            took_s, mib = run_command(orbit, command, **NAME)
+            took_s, mib = run_command(orbit, command, RECEIVER_NAME=NAME)
             click.echo(f"| `receiver {command}` | {events / took_s:,.0f} | {mib:.0f} MiB |")
         if orbit.sql(_UNPRUNED.format(orbit.sandbox.receiver_dsn.database)):
             raise AgentFailed("prune has left results")
@@ -81,7 +81,7 @@ def _store(orbit: Orbit, events: int) -> None:
         orbit.sql(f"TRUNCATE TABLE {ours}.receiver_{table}")
     with (
         orbit.agent("producer") as producer,
-        running_receiver(orbit, producer, **NAME) as receiver,
+        running_receiver(orbit, producer, RECEIVER_NAME=NAME) as receiver,
     ):
         receiver.gather(events, RESULT_BYTES)
         receiver.resume()

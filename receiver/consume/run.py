@@ -125,11 +125,12 @@ async def consume(
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         relay = Relay(client, lanes, check.gone.removed_until, shutdown.drain)
+        witness = restores.Witness(lanes, settings.scope)
         loss = LossWatch(
             check,
             lanes,
-            partial(_repair, client, lanes, settings, admission) if settings.repairs else None,
-            partial(_pause_if_refused, admission, lanes, queue.health, restores.Witness(lanes, settings.scope)),
+            partial(_repair, client, lanes, settings, admission, witness) if settings.repairs else None,
+            partial(_pause_if_refused, admission, lanes, queue.health, witness),
         )
         stack.push_async_callback(loss.close)
         monitor = Monitor(
@@ -241,7 +242,14 @@ async def _check_both(
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
 
-async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, admission: Admission) -> None:
+async def _repair(  # noqa: PLR0917 - all but the last are bound once
+    client: OrbitClient,
+    lanes: LanePool,
+    settings: ConsumeSettings,
+    admission: Admission,
+    witness: restores.Witness,
+    complete_at: float | None,
+) -> None:
     # The subscription may have been bound to another receiver since the start.
     await check_binding(client, lanes, settings)
     if settings.handler is None:
@@ -253,6 +261,13 @@ async def _repair(client: OrbitClient, lanes: LanePool, settings: ConsumeSetting
             _log.warning("replay waits for a restore", todo=todo)
             return
         admission.tables.accept()
+    elif complete_at is not None and await lanes.read(
+        partial(admission.tables.same_server, since=complete_at), budget_s=CALL_S
+    ):
+        # Somebody has removed rows, and may not have finished.
+        witness.replayed = True
+        await witness.note(admission.recreated, admission.spared)
+        _log.error("replay under a possible restore", command="receiver status")
     await replay_missing(client, settings, admission)
 
 
@@ -262,9 +277,9 @@ async def _pause_if_refused(admission: Admission, lanes: LanePool, health: Healt
         await lanes.read(admission.check, budget_s=CALL_S)
     except Refusal as refusal:
         health.failed(refusal)
-        await witness.note(restores.Seen(admission.recreated, admission.spared))
+        await witness.note(admission.recreated, admission.spared)
         raise
-    await witness.note(restores.Seen(admission.recreated, admission.spared))
+    await witness.note(admission.recreated, admission.spared)
 
 
 async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:

@@ -97,7 +97,8 @@ def problems(
                 source="database",
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
-                " because it is called again. Then run:",
+                " because it is called again. If a receiver has stored results during a restore, stop it and load the"
+                " dump once more. Then run:",
                 command="receiver replay --missing",
                 section="ReceiverEventsMissing",
                 urgent=True,
@@ -179,6 +180,17 @@ def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
             advice="If a restore is running, wait for its end. If it is over, results were stored in the middle of it,"
             " and your rows can be doubled or missing: stop all receivers, and load the dump again. If there was no"
             " restore, restart the receiver and run:",
+            command="receiver dismiss",
+            section="ReceiverEventsMissing",
+            urgent=True,
+        )
+    elif any(one.replayed for one in notes):
+        yield Problem(
+            source="database",
+            title="Rows of the inbox were removed under a running receiver, and it has replayed them by itself",
+            advice="If that was a restore of one table after the other, it may have overwritten your handler's new"
+            " rows: stop all receivers, and load the dump again. If all tables went back at once, restart the receiver"
+            " and run:",
             command="receiver dismiss",
             section="ReceiverEventsMissing",
             urgent=True,

@@ -3,6 +3,9 @@
 If a restore has replaced a table before a receiver noticed it, results were stored in between, and no replay repairs
 that. It shows in that the receiver has seen only some of its tables created again. Such a note stays until the dump is
 loaded once more, or a person dismisses it.
+
+A restore that empties and fills the tables leaves no such trace. An automatic replay can then run in the middle of it,
+and the restore overwrites the handler's rows. So a note also stays if a replay has run that no failover explains.
 """
 
 from __future__ import annotations
@@ -27,10 +30,19 @@ _MOST: Final = 100
 
 
 class Seen(NamedTuple):
-    """A receiver is `paused` because of these tables, and has not seen those that were `spared` created again."""
+    """A receiver is `paused` because of these tables, and has not seen those that were `spared` created again.
+
+    It has `replayed` by itself what somebody had removed from a running server.
+    """
 
     paused: list[str]
     spared: list[str]
+    replayed: bool = False
+
+    @property
+    def whole(self) -> bool:
+        """Whether nothing can have been stored in the middle of the restore."""
+        return not (self.spared or self.replayed)
 
 
 class Witness:
@@ -40,10 +52,12 @@ class Witness:
         self._write = partial(state.write, scope=scope, name=_PREFIX + new_id())
         self._lanes = lanes
         self._last = Seen([], [])
+        self.replayed = False
 
-    async def note(self, seen: Seen) -> None:
+    async def note(self, paused: list[str], spared: list[str]) -> None:
         """Raises NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat."""
-        if seen.paused or seen != self._last:  # while it is paused, the restore can remove the note
+        seen = Seen(paused, spared, self.replayed)
+        if seen.paused or seen.replayed or seen != self._last:  # a restore that goes on can remove the note
             value = msgspec.json.encode(seen).decode() if any(seen) else ""
             await if_migrated(self._lanes.run(partial(self._write, value=value), budget_s=state.CALL_S))
             self._last = seen
@@ -57,7 +71,7 @@ async def notes(lane: Lane | LanePool, scope: Mapping[str, str]) -> dict[str, Se
 
 async def forget(lane: Lane, scope: Mapping[str, str], *, also_partial: bool = False) -> int:
     """Remove the notes of whole restores. Return how many. Raises DatabaseError. Safe to cancel and to repeat."""
-    names = [name for name, seen in (await notes(lane, scope)).items() if also_partial or not seen.spared]
+    names = [name for name, seen in (await notes(lane, scope)).items() if also_partial or seen.whole]
     for name in names:
         await lane.run(partial(state.write, scope=scope, name=name, value=""), budget_s=state.CALL_S)
     return len(names)

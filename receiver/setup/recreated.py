@@ -9,6 +9,7 @@ definition. A transaction that has written to a table keeps it from being droppe
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +18,7 @@ import msgspec
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.mysql.statement import Statement
 from receiver.inbox import state
+from receiver.inbox.calls import UPTIME
 from receiver.inbox.schema import SHAPES
 
 if TYPE_CHECKING:
@@ -65,6 +67,7 @@ class Tables:
 
     def __init__(self) -> None:
         self._server = ""
+        self._server_since = 0.0
         self._known: dict[str, _Table] = {}
         self._used: set[str] = {name.upper() for name in SHAPES}
         self.spared: list[str] = []
@@ -98,12 +101,20 @@ class Tables:
             rows = await transaction.fetch(_NAMED, {"names": sorted(names)})
         if rows and rows[0][0] != self._server:  # after a failover, the same tables have other times
             self._server, self._known = rows[0][0], {name: one for name, one in self._known.items() if one.recreated}
+            self._server_since = asyncio.get_running_loop().time()
         times = {name: at for _, name, at in rows if name not in self._known or self._known[name].created != at}
         for name, definition in (await _definitions(transaction, list(times)) if times else {}).items():
             known = self._known.setdefault(name, _Table(times[name], definition))
             if known.created != times[name]:  # unless it is new, or another transaction has just seen it
                 known.recreated |= definition == known.definition
                 known.created, known.definition = times[name], definition
+
+    async def same_server(self, transaction: Transaction, since: float) -> bool:
+        """Return whether there was neither a failover nor a restart since this time of the event loop."""
+        await self.look(transaction)
+        passed_s = asyncio.get_running_loop().time() - since
+        uptimes = await transaction.fetch(UPTIME)  # none on a server that does not tell
+        return self._server_since < since and all(int(up_s) >= int(passed_s) for _, up_s in uptimes)
 
 
 async def declare_over(transaction: Transaction, scope: Mapping[str, str]) -> None:

@@ -30,13 +30,14 @@ class LossWatch:
     """At least `missing` acknowledged events are not stored. None: this is not known.
 
     At least `gone` are neither stored nor in Orbit. `before` begins each round, and can end it with an exception.
+    `repair` gets the event loop's time of the last check that missed nothing, or None if there was none.
     """
 
     def __init__(
         self,
         check: LossCheck,
         lanes: LanePool,
-        repair: Callable[[], Awaitable[object]] | None,
+        repair: Callable[[float | None], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._before = before
@@ -48,6 +49,7 @@ class LossWatch:
         self._task: asyncio.Task[None] | None = None
         self._retry_s = EVERY_S
         self._retry_at = 0.0
+        self._complete_at: float | None = None
         self.missing: int | None = None
         self.gone = 0
 
@@ -89,13 +91,16 @@ class LossWatch:
         self._checked.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
-            await self._repair()
+            await self._repair(self._complete_at)
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._look()
 
     async def _look(self) -> None:
+        begun = asyncio.get_running_loop().time()
         missing = await self._check.missing(advance=True)
+        if not missing:
+            self._complete_at = begun
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.gone or self._check.went_back:
             gone = len(await self._check.gone.note(missing))

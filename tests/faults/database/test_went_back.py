@@ -177,6 +177,31 @@ async def test_with_a_handler_nothing_is_stored_while_a_dump_is_loaded_until_a_p
     assert await orders(dsn) == dict.fromkeys(tasks, 1)
 
 
+async def test_an_automatic_replay_in_the_middle_of_a_restore_that_keeps_the_tables_is_reported(
+    receiver, variables, results
+):
+    dsn, variables = receiver.dsns.admin, variables | HANDLER | {"RECEIVER_AUTO_REPLAY": "1"}
+    await receiver.sql(business.TABLE)
+    async with hasty(variables) as process:
+        tasks = await results(1)
+        earlier = await asyncio.to_thread(dump, dsn)
+        tasks += await results(2)
+        await asyncio.to_thread(
+            restore, dsn, {name: earlier[name] for name in ("receiver_inbox", "receiver_task_views")}
+        )
+        await process.logged(BACK)
+        await asyncio.to_thread(restore, dsn, {name: earlier[name] for name in ("receiver_state", "orders")})
+        assert len(await orders(dsn)) == 1
+        await advice(variables, lambda said: "load the dump again" in said)
+    async with hasty(variables) as process:
+        await process.logged(message("consuming"))
+    assert "load the dump again" in await problems(variables)
+    await asyncio.to_thread(restore, dsn, earlier)
+    async with hasty(variables) as process:
+        await process.logged(BACK)
+    assert (await orders(dsn), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
+
+
 async def test_a_restore_that_was_noticed_too_late_is_reported_beyond_a_restart(receiver, variables, results):
     """The user's table went back before the receiver's start."""
     dsn, variables = receiver.dsns.admin, variables | HANDLER
@@ -324,3 +349,4 @@ async def test_a_replica_that_lags_is_promoted_under_two_receivers(variables, re
         tasks += await results(3)
         await asyncio.to_thread(wait_until, lambda: any(map(BACK, first.log + second.log)), "a replay", deadline_s=90)
     assert await orders(promoted) == dict.fromkeys(tasks, 1)
+    assert await problems(variables) == ""
