@@ -37,6 +37,7 @@ from orbit.terminal.printer import Printer
 _PAYLOAD_BYTES: Final = Limits().payload_bytes
 _START: Final = ("delay_ms", "not_before")
 _AGAIN: Final = "You can run the same command again: tasks that were accepted are not submitted twice"
+_TAKEN: Final = " A task with other content needs another operation_key; `orbit task show --key KEY` shows the first."
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +100,7 @@ async def submit_lines(
             check.add(_wanted(one, defaults) for one in lines)
         check.end()
         os.lseek(descriptor, start, os.SEEK_SET)
-    refused, warned, lasting = 0, False, False
+    refused, warned, lasting, taken = 0, False, False, False
     wanted: list[_Wanted] = []
     async for lines in entries(descriptor):
         wanted = [_wanted(one, defaults) for one in lines]
@@ -117,6 +118,7 @@ async def submit_lines(
             out.members(_shown(one, result))
             refused += not isinstance(result, TaskSubmitted)
             lasting |= not (isinstance(result, TaskSubmitted) or result.temporary)
+            taken |= isinstance(result, HTTPError) and result.code == ErrorCode.IDEMPOTENCY_CONFLICT
             lost |= isinstance(result, TransportError)
         if lost:
             raise Failed(f"no answer from the platform; stopped after line {lines[-1][0]}. {_AGAIN}")
@@ -124,7 +126,7 @@ async def submit_lines(
         say("warning: --from has no tasks")
     if refused:
         first = " Correct what their lines say." if lasting else ""
-        raise Failed(f"{refused} of the tasks were not accepted.{first} {_AGAIN}")
+        raise Failed(f"{refused} of the tasks were not accepted.{first}{_TAKEN if taken else ''} {_AGAIN}")
 
 
 class _Check:

@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn, TypeVar
 import click
 import msgspec
 
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.patterns import in_words
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
@@ -28,6 +29,7 @@ from orbit.terminal.shell import option
 
 FAILURE: Final = 1
 USAGE: Final = 2
+_IF_TAKEN: Final = "for a new operation, use another --key"
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -48,15 +50,18 @@ class Failed(Exception):
     """A command failed. The message gives the reason."""
 
 
-def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = None) -> None:
-    """Run `work` with a client. End the process with 1 or 2 if it fails. `key` is its operation key, if it has one."""
+def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = None, if_taken: str = _IF_TAKEN) -> None:
+    """Run `work` with a client. End the process with 1 or 2 if it fails.
+
+    `key` is its operation key, if it has one. `if_taken` says what to do if that was used with other content.
+    """
     configure_logging("WARNING")
 
     async def with_client() -> None:
         async with OrbitClient.from_environment(os.environ) as client:
             await work(client)
 
-    _run(with_client(), key)
+    _run(with_client(), key, if_taken)
 
 
 def print_answer(
@@ -90,13 +95,13 @@ def fail(message: str, code: int = FAILURE) -> NoReturn:
     raise SystemExit(code)
 
 
-def _run(work: Coroutine[Any, Any, None], key: str | None) -> None:
+def _run(work: Coroutine[Any, Any, None], key: str | None, if_taken: str) -> None:
     try:
         run_loop(work)
     except (InvalidConfiguration, InvalidRequest, SettingsError) as error:
         fail(str(error), USAGE)
     except (HTTPError, TransportError) as error:
-        fail(_sentence(error, key))
+        fail(_sentence(error, key, if_taken))
     except (OrbitError, Failed) as error:
         fail(str(error))
     except (OutputFailed, OSError):
@@ -108,10 +113,12 @@ def _run(work: Coroutine[Any, Any, None], key: str | None) -> None:
         fail(f"unexpected {type(error).__name__}; the log has its position in the code")
 
 
-def _sentence(error: HTTPError | TransportError, key: str | None) -> str:
+def _sentence(error: HTTPError | TransportError, key: str | None, if_taken: str) -> str:
     text = str(error)
     if isinstance(error, HTTPError) and error.message is not None:
         text += f": {''.join(sign if sign.isprintable() else ' ' for sign in in_words(error.message))}"
+    if isinstance(error, HTTPError) and error.code == ErrorCode.IDEMPOTENCY_CONFLICT and key is not None:
+        text += f"; {if_taken}"
     if error.outcome_unknown and key is not None:
         text += f"; it may have been done; to find out, run the same command with {option('--key', key)}"
     return text

@@ -20,6 +20,7 @@ from orbit.protocol.json.values import parse_any_time, parse_time
 from orbit.sdk import OrbitClient, OrbitError, Task, TaskState
 from orbit.terminal.examples import examples
 from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.shell import option
 
 UNTAKEN_S: Final = 5.0
 """After this time, --wait says that no worker has taken the task."""
@@ -104,7 +105,12 @@ def submit(
         warn_of_single_attempt([wanted])
         await print_submitted(client, (await client.submit_task(name, wanted)).task, out, waiting=waiting)
 
-    run(work, key=name)
+    if_taken = (
+        "for a new task, use another --key. To see the task that has this key, run `orbit task show"
+        f" {option('--key', name)}`. If that one has failed, was cancelled or needs review, `orbit task retry TASK_ID`"
+        " runs it again with its old content"
+    )
+    run(work, key=name, if_taken=if_taken)
 
 
 async def print_submitted(client: OrbitClient, task: Task, out: Printer, *, waiting: bool) -> None:

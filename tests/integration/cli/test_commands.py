@@ -216,6 +216,7 @@ async def test_a_subscription_is_created_once_for_a_key_and_gets_results_unless_
         other["subscription_id"],
     ]
     assert (conflict.code, "IDEMPOTENCY_CONFLICT" in conflict.err) == (1, True)
+    assert ("another --key" in conflict.err, "orbit task" in conflict.err) == (True, False)
 
 
 async def test_what_the_credential_may_not_do_is_said_and_the_rest_is_shown(
@@ -336,6 +337,7 @@ async def test_lines_that_are_refused_do_not_stop_the_others(orbit: Shell, api: 
     ]
     assert done.code == 1
     assert "5 of the tasks were not accepted" in done.err
+    assert "another operation_key" in done.err
 
 
 async def test_lines_of_a_pipe_are_submitted_as_they_come(orbit: Shell) -> None:

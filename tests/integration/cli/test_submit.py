@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import shlex
 from typing import TYPE_CHECKING
 
 import pytest
@@ -60,6 +62,20 @@ async def test_every_option_reaches_the_platform(orbit: Shell, api: Api, tmp_pat
     # A line replaces single values, also inside `retry`.
     expected |= {"priority": 1, "retry": {**one["retry"], "max_attempts": 2}}
     assert {name: other[name] for name in expected} == expected
+
+
+async def test_a_key_with_other_content_gets_advice_that_leads_to_its_task(orbit: Shell) -> None:
+    command = ("task", "submit", "h", "--key=-it's", "--payload")
+    [first] = (await orbit(*command, "1")).lines()
+
+    refused = await orbit(*command, "2")
+
+    assert (refused.code, refused.out) == (1, "")
+    assert "another --key" in refused.err
+    show, retry = map(shlex.split, re.findall(r"`orbit (.*?)`", refused.err))
+    assert (await orbit(*show)).lines()[0]["task_id"] == first["task_id"]
+    await orbit("task", "cancel", first["task_id"])
+    assert (await orbit(*(word.replace("TASK_ID", first["task_id"]) for word in retry))).code == 0
 
 
 @pytest.mark.parametrize(("outcome", "code", "state"), [("SUCCEEDED", 0, "SUCCEEDED"), ("UNKNOWN", 1, "NEEDS_REVIEW")])
