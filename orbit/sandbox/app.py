@@ -7,7 +7,9 @@ import os
 import subprocess
 import sys
 import time
+import warnings
 from contextlib import closing
+from importlib.util import decode_source
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -40,6 +42,30 @@ def module_of(file: Path) -> str | None:
     return ".".join(parts) if file.suffix == ".py" and not any("." in one or ":" in one for one in parts) else None
 
 
+def check_source(file: Path) -> None:
+    """Compile the file. It cannot run yet, because it may need the sandbox's variables. Raises SandboxError."""
+    try:
+        source = file.read_bytes()
+    except OSError as error:
+        raise SandboxError(f"{file} cannot be read: {error.strerror}") from None
+    try:
+        with warnings.catch_warnings(action="ignore"):  # the import shows them
+            compile(source, file, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError) as error:  # before Python 3.11.4, a NUL is a ValueError
+        place = f"{file}:{error.lineno}" if isinstance(error, SyntaxError) and error.lineno else file
+        todo = "" if _is_text(source) else "; save the file as UTF-8"
+        reason = error.msg if isinstance(error, SyntaxError) else error
+        raise SandboxError(f"{type(error).__name__} at {place}: {reason}{todo}") from None
+
+
+def _is_text(source: bytes) -> bool:
+    """Whether Python can decode a file. UTF-16 without a byte order mark only shows in its NULs."""
+    try:
+        return "\0" not in decode_source(source)
+    except (SyntaxError, ValueError, LookupError):
+        return False
+
+
 def load_app(module: str) -> App:
     """Import the module. Raises SandboxError."""
     try:
@@ -65,9 +91,14 @@ def create_tables(app: App, dsn: DSN) -> None:
             status = end(process)
     if status != 0:
         raise SandboxError(f"receiver init ended with {status}:\n{said.decode(errors='replace')}")
-    if app.schema:
+    run_schema(app.schema or "", dsn)
+
+
+def run_schema(schema: str, dsn: DSN) -> None:
+    """Run the app's SQL, if it has any yet. Raises SandboxError."""
+    if schema.strip():
         try:
-            list(run_sql(dsn, app.schema))
+            list(run_sql(dsn, schema, must_commit=True))
         except SandboxError as error:
             raise SandboxError(f"your `schema` failed with {error}") from None
 

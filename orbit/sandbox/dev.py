@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from orbit.runtime.process.lifetime import INTERRUPTED
-from orbit.sandbox.app import create_tables, load_app, module_of, start, start_receiver
+from orbit.sandbox.app import check_source, create_tables, load_app, module_of, start, start_receiver
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.node import HOME
@@ -90,6 +90,8 @@ def dev(*, file: Path | None, worker: bool, command: tuple[str, ...]) -> None:
     signals.install()
     page = f"127.0.0.1:{free_port()}"
     try:
+        if file is not None:
+            check_source(file)
         with open_sandbox({**os.environ, "ORBIT_PAGE": page}, on_progress=_say) as sandbox, ExitStack() as stack:
             started = _start(sandbox, module, stack, worker=worker)
             signals.running()

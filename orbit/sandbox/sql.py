@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from typing import TYPE_CHECKING, Final
 
 import pymysql
-from pymysql.constants import COMMAND
+from pymysql.constants import COMMAND, ER, SERVER_STATUS
 
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.runtime.settings import Environment, SettingsError
@@ -20,6 +21,8 @@ _VARIABLE: Final = "ORBIT_RECEIVER_DSN"
 _OURS: Final = re.compile(r"receiver[0-9a-f]{12}")
 """The name that `open_sandbox` gives this database."""
 _SEVERAL_ON: Final = b"\x00\x00"
+_LOOKALIKE: Final = re.compile(r"[\xa0\u2000-\u200d\u2018\u2019\u201c\u201d\u202f\u3000\ufeff\uff08\uff09\uff0c\uff1b]")
+"""Spaces and punctuation from web pages and input methods. In MySQL's message they look like those of ASCII."""
 
 
 def database_of(variables: Mapping[str, str]) -> DSN:
@@ -35,10 +38,11 @@ def database_of(variables: Mapping[str, str]) -> DSN:
     return dsn
 
 
-def run_sql(dsn: DSN, text: str) -> Iterator[list[str]]:
+def run_sql(dsn: DSN, text: str, *, must_commit: bool = False) -> Iterator[list[str]]:
     """Run statements, each with its own commit. Yield the names of the columns and the rows of each result.
 
     Raises SandboxError at the first one that fails. It has MySQL's own message, since the data is the reader's own.
+    With `must_commit`, a transaction that is left open is an error too, because its rows are lost.
     """
     try:
         with admin_cursor(dsn) as cursor:
@@ -46,15 +50,29 @@ def run_sql(dsn: DSN, text: str) -> Iterator[list[str]]:
             # Only the server can tell where a statement ends. The driver has no public way to ask for this later.
             cursor.connection._execute_command(COMMAND.COM_SET_OPTION, _SEVERAL_ON)  # noqa: SLF001
             cursor.connection._read_packet()  # noqa: SLF001
-            cursor.execute(text)
+            cursor.execute(text.removeprefix("\ufeff"))  # from a file that was saved with a byte order mark
             while True:
                 if cursor.description:
                     yield [column[0] for column in cursor.description]
                     yield from ([_shown(value) for value in row] for row in cursor.fetchall())
                 if not cursor.nextset():
-                    return
+                    break
+            if must_commit and cursor.connection.server_status & SERVER_STATUS.SERVER_STATUS_IN_TRANS:
+                raise SandboxError("an open transaction; end it with COMMIT")
     except pymysql.MySQLError as error:
-        raise SandboxError(f"MySQL error {': '.join(map(str, error.args[:2]))}") from None
+        raise SandboxError(f"MySQL error {': '.join(map(str, error.args[:2]))}{_advice(error)}") from None
+
+
+def _advice(error: pymysql.MySQLError) -> str:
+    """Name a cause that cannot be seen in the text that MySQL quotes."""
+    if len(error.args) < 2 or error.args[0] not in {ER.PARSE_ERROR, ER.BAD_FIELD_ERROR}:
+        return ""
+    message = str(error.args[1])
+    if "near 'delimiter" in message.lower():
+        return "; remove the DELIMITER lines and end each statement with a semicolon, also one with BEGIN and END"
+    if found := _LOOKALIKE.search(message):
+        return f"; this text has U+{ord(found[0]):04X} {unicodedata.name(found[0])}, which SQL only takes inside quotes"
+    return ""
 
 
 def client_arguments(dsn: DSN) -> list[str]:

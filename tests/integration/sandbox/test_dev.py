@@ -112,6 +112,24 @@ def test_a_mistake_in_the_app_is_named_and_the_command_does_not_run(runs: Runs, 
     assert runs.processes() == set()
 
 
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        (b"x = 1\ny = (", "app.py:2: '\\(' was never closed$"),
+        ("if 1:\n\xa0pass".encode(), "app.py:2: .*U\\+00A0$"),
+        *(("x = 'é'".encode(encoding), "app.py.*as UTF-8$") for encoding in ("utf-16", "utf-16-le", "cp1252")),
+    ],
+)
+def test_a_file_that_python_cannot_read_is_reported_before_anything_starts(
+    runs: Runs, source: bytes, says: str
+) -> None:
+    (runs.folder / "here/app.py").write_bytes(source)
+
+    assert rest(runs.launch(*ORBIT, "dev", "--app", "app.py", "--", "echo", "ran")) == (1, "")
+    (only,) = runs.stderr().splitlines()
+    assert re.search(says, only)
+
+
 @pytest.mark.parametrize("arguments", [("app.py",), ("--app", "none.py"), ("--app", "../app.py")])
 def test_a_file_that_is_given_wrongly_starts_nothing(runs: Runs, arguments: tuple[str, ...]) -> None:
     (runs.folder / "app.py").touch()
