@@ -9,6 +9,7 @@ from msgspec import UNSET, Raw
 from orbit.protocol.http.tasks import DELAY_MS_MAX, RecoverySafety, RetryPolicy, SubmitTask
 from orbit.protocol.json.values import format_time
 from orbit.sdk.errors import InvalidRequest
+from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.results import Unfit, payload_of
 
 
@@ -36,7 +37,8 @@ def task_of(
         if not isinstance(not_before, datetime) or not_before.utcoffset() is None:
             raise InvalidRequest("not_before: must be a datetime with a time zone")
     try:
-        content = payload_of(payload)
+        # Only the caller, who owns the payload, reads this error, unless that is a handler whose errors are logged.
+        content = payload_of(payload, name_keys=not logs_details())
     except Unfit as error:
         raise InvalidRequest(f"payload: {error.part} cannot be written as JSON") from None
     return SubmitTask(

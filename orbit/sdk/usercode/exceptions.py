@@ -11,7 +11,7 @@ from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, 
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 
-__all__ = ["CLASS_NAME_MAX", "class_name", "details", "is_a", "line_of", "members", "wants_details"]
+__all__ = ["CLASS_NAME_MAX", "class_name", "details", "is_a", "line_of", "logs_details", "members", "wants_details"]
 
 DETAILS_VARIABLE: Final = "ORBIT_LOG_TRACEBACKS"
 MESSAGE_MAX: Final = 2_000
@@ -30,15 +30,20 @@ def wants_details(variables: Mapping[str, str] = os.environ) -> bool:
     return value in {"1", "true"}
 
 
+def logs_details() -> bool:
+    """Whether `details` gives the text of exceptions now. This never raises."""
+    try:
+        return wants_details()
+    except InvalidConfiguration:  # changed since the start
+        return False
+
+
 def details(error: BaseException) -> dict[str, str]:
     """Return the log fields `error_message` and `traceback`, or none unless the process has ORBIT_LOG_TRACEBACKS=1.
 
     This never raises. The traceback has no local variables, and its line ends are its only control characters.
     """
-    try:
-        if not wants_details():
-            return {}
-    except InvalidConfiguration:  # changed since the start
+    if not logs_details():
         return {}
     message = _written(lambda: str(error), "<the exception cannot be turned into text>")
     trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(

@@ -7,6 +7,7 @@ refuses the keys True, False and None, which `json.dumps` writes as "true", "fal
 from __future__ import annotations
 
 import dataclasses
+import json
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -25,6 +26,7 @@ _BASES: Final[Mapping[type, Callable[[Any], object]]] = MappingProxyType(
     {float: float.__float__, int: int.__int__, str: str.__str__}
 )
 _CONVERTED_KEY: Final = re.compile(rb'"(?:true|false|null)":')
+_KEY_SHOWN_MAX: Final = 64
 
 
 class Unfit(Exception):
@@ -39,11 +41,14 @@ class TooLarge(Exception):
     """A value has more JSON than a result may have."""
 
 
-def payload_of(value: object) -> bytes:
-    """Return the JSON of a payload. Raises only Unfit."""
+def payload_of(value: object, *, name_keys: bool = False) -> bytes:
+    """Return the JSON of a payload. Raises only Unfit.
+
+    Keys of a dict can be data, so `name_keys` is only for an error that reaches neither our logs nor Orbit.
+    """
     with suppress(BaseException):  # the user's object can run any code while it is read
         return _json(value)
-    raise Unfit(_unfit_part(value, _json))
+    raise Unfit(_unfit_part(value, _json, name_keys=name_keys))
 
 
 def text_of(value: object, limits: Limits) -> str | None:
@@ -112,13 +117,13 @@ def _finite(value: Any) -> bool:
     return not isinstance(value, list | tuple) or all(map(_finite, value))
 
 
-def _unfit_part(value: object, check: Callable[[object], object]) -> str:
+def _unfit_part(value: object, check: Callable[[object], object], *, name_keys: bool = False) -> str:
     """Find the smallest part of a value for which `check` raises an exception."""
     path = "$"
     # StopIteration means that all parts fit. After any other exception, they cannot even be read.
     with suppress(BaseException):
         for _ in range(RESULT_DEPTH_MAX + 1):
-            step, value = next((step, part) for step, part in _parts(value) if not _fits(part, check))
+            step, value = next((step, part) for step, part in _parts(value, name_keys) if not _fits(part, check))
             path += step
     with suppress(BaseException):
         if isinstance(value, dict):
@@ -135,11 +140,20 @@ def _fits(part: object, check: Callable[[object], object]) -> bool:
     return True
 
 
-def _parts(value: Any) -> Iterable[tuple[str, object]]:
-    """Return the parts of a value with their steps in its path. Keys of a dict are data, so their number is used."""
+def _member(number: int, key: object) -> str:
+    """Return the step to a member of a dict: its key if that is a short text, or else its number."""
+    if not isinstance(key, str) or len(name := str.__str__(key)) > _KEY_SHOWN_MAX:
+        return f"[member {number}]"
+    return f".{name}" if name.isidentifier() else f"[{json.dumps(name, ensure_ascii=not name.isprintable())}]"
+
+
+def _parts(value: Any, name_keys: bool) -> Iterable[tuple[str, object]]:
+    """Return the parts of a value with their steps in its path."""
     kind = type(value)
     if issubclass(kind, dict):
-        return [(f"[member {number}]", part) for number, part in enumerate(value.values(), 1)]
+        return [
+            (_member(number, key if name_keys else None), part) for number, (key, part) in enumerate(value.items(), 1)
+        ]
     if issubclass(kind, list | tuple | set | frozenset):
         return [(f"[{number}]", part) for number, part in enumerate(value)]
     names: Iterable[str] = ()

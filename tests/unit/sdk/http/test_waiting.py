@@ -143,10 +143,13 @@ async def test_a_permanent_refusal_is_not_repeated(platform: Platform, client: O
     assert len(platform.seen) == 1
 
 
-async def test_a_payload_that_is_no_json_is_refused_before_anything_is_sent(
-    platform: Platform, client: OrbitClient
+@pytest.mark.parametrize(("logged", "place"), [("0", r"\.price"), ("wrong", r"\.price"), ("1", r"\[member 1\]")])
+async def test_a_payload_that_is_no_json_is_not_sent_and_its_key_is_named_unless_errors_are_logged(
+    platform: Platform, client: OrbitClient, monkeypatch: pytest.MonkeyPatch, logged: str, place: str
 ) -> None:
-    with pytest.raises(InvalidRequest, match=r"payload: float at \$\[member 1\] cannot be written as JSON"):
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", logged)
+
+    with pytest.raises(InvalidRequest, match=rf"payload: float at \${place} cannot be written as JSON"):
         await client.submit("text.normalize", {"price": float("nan")})
 
     assert platform.seen == []

@@ -138,6 +138,23 @@ def test_a_payload_can_be_null_and_has_no_limit_here_but_is_strict_too() -> None
         payload_of([None, float("nan")])
 
 
+@pytest.mark.parametrize(
+    ("key", "step"),
+    [
+        ("price", ".price"),
+        (Text("价格"), ".价格"),
+        ("größe in cm", '["größe in cm"]'),
+        ("a\n\u202e", r'["a\n\u202e"]'),
+        ("x" * 65, "[member 2]"),
+        (17, "[member 2]"),
+    ],
+)
+def test_keys_are_named_on_request(key: object, step: str) -> None:
+    with pytest.raises(Unfit) as caught:
+        payload_of({"lines": [{"ok": 1, key: NAN}]}, name_keys=True)
+    assert caught.value.part == f"float at $.lines[0]{step}"
+
+
 WRITERS: Final = [payload_of, lambda value: text_of(value, Limits())]
 
 
