@@ -9,6 +9,20 @@ outcome, activity     what becomes of a row after a try, and when the relay look
 claims, rows          the SQL of the relay, and that of commands and pages
 """
 
+from typing import TYPE_CHECKING, NoReturn
+
 from receiver.outbox.statement import task
 
 __all__ = ["task"]
+
+if not TYPE_CHECKING:  # a type checker would accept any name of a module that has this function
+
+    def __getattr__(name: str) -> NoReturn:
+        """People confuse this module with `receiver.django.outbox`."""
+        message = f"module {__name__!r} has no attribute {name!r}"
+        if name == "submit":
+            message += (
+                "; in your transaction, call session.execute(outbox.task(handler, payload, key=key))."
+                " With Django, call receiver.django.outbox.submit"
+            )
+        raise AttributeError(message)

@@ -107,6 +107,7 @@ def nested(depth):
         ({"handler": print}, "handler"),
         ({"payload": object()}, "payload"),
         ({"payload": float("nan")}, "payload"),
+        ({"payload": {"cents": 1, "order": object()}}, r"payload: object at \$\.order "),
         ({"payload": "x" * 510_000}, "payload"),
         ({"payload": "x" * 600_000}, "payload"),
         ({"payload": nested(29)}, "payload"),
@@ -132,6 +133,13 @@ def test_it_has_all_options_of_submit_that_belong_to_the_task():
     )
     with pytest.raises(TypeError, match="delay"):
         outbox.task("charge", {}, key="order-1", delay=5)
+
+
+def test_who_looks_for_submit_learns_both_ways():
+    with pytest.raises(AttributeError, match=r"execute\(outbox\.task\(.*receiver\.django\.outbox\.submit"):
+        outbox.submit("charge", {}, key="order-1")
+    with pytest.raises(AttributeError, match=r"has no attribute 'other'$"):
+        outbox.other()
 
 
 def test_a_statement_that_is_dropped_names_its_line():
