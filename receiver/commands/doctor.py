@@ -8,14 +8,15 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 import click
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Raw, Struct, UnsetType
 
 from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
+from orbit.protocol.errors import ErrorCode
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.sdk import OrbitClient
+from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
 from orbit.terminal.printer import json_option
@@ -86,6 +87,12 @@ _HIDDEN_OUTBOX: Final = Check(
     check="outbox",
     detail="not relayed, because the account may not read receiver_outbox",
     advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
+)
+_NO_SUBMIT: Final = Check(
+    state=State.OK,
+    check="outbox",
+    detail="not relayed, because the credential lacks the permission tasks:submit",
+    advice="nothing, unless your application writes tasks there: then use a credential that also has tasks:submit",
 )
 _UNTRIED: Final = Check(
     state=State.WARNING,
@@ -186,8 +193,8 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 yield untested if skipped else Check(state=State.OK, check=name)
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
-        if await _outbox_is_hidden(lane):
-            yield _HIDDEN_OUTBOX
+        async for found in _outbox(lane, settings if subscribed else None):
+            yield found
         if settings is not None and subscribed:
             yield await _binding(lane, settings)
         if settings is not None and settings.handler is not None:
@@ -195,12 +202,34 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 yield found
 
 
-async def _outbox_is_hidden(lane: Lane) -> bool:
-    """With privileges on single tables, MySQL does not tell whether there is an outbox, so this is no warning."""
+async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
+    """Nothing tells whether the application means to use the outbox, so these are no warnings."""
     try:
         await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
     except DatabaseError as error:
-        return error.errno == TABLE_DENIED
+        # With privileges on single tables, MySQL does not even tell whether the table exists.
+        if error.errno != TABLE_DENIED:
+            return
+        yield _HIDDEN_OUTBOX
+    if settings is not None and await _may_not_submit(settings):
+        yield _NO_SUBMIT
+
+
+async def _may_not_submit(settings: ConsumeSettings) -> bool:
+    """Ask Orbit, because a credentials file says nothing about ORBIT_TOKEN.
+
+    Orbit checks the permission before it reads the request, and then refuses a task without a handler. So nothing is
+    stored, and the key stays free.
+    """
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            queue_id = client.credentials.queue_id
+            invalid = SubmitTask(
+                queue_id=queue_id, handler="", handler_version="", payload_version="", payload=Raw(b"0")
+            )
+            await client.submit_task("receiver-doctor", invalid)
+    except OrbitError as error:
+        return isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED
     return False
 
 

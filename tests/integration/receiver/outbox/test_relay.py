@@ -215,6 +215,23 @@ async def test_without_the_permission_rows_wait_and_results_are_still_stored(rec
     assert "tasks:submit" in found["one"]["reason"]
 
 
+@pytest.mark.parametrize("lacks", [True, False])
+async def test_doctor_notes_a_missing_permission_before_any_task_waits(
+    application, platform_dsn, credentials, ran, lacks
+):
+    names = {name: credentials[name] for name in ("application", "namespace", "environment", "queue")}
+    permissions = [one for one in Permission if not lacks or one is not Permission.TASKS_SUBMIT]
+    token = (await fresh_credentials(platform_dsn, permissions=permissions, **names))["token"]
+    variables = application.variables | {"ORBIT_TOKEN": token}  # the file still lists tasks:submit
+    (doctor,) = await ran("doctor --json", variables=variables)
+    notes = [(one["state"], "tasks:submit" in one["detail"]) for one in doctor.objects if one["check"] == "outbox"]
+    assert (doctor.code, notes, await application.tasks()) == (0, [("ok", True)] if lacks else [], [])
+
+    await application.sql("DROP TABLE receiver_outbox")
+    (doctor,) = await ran("doctor", variables=variables)
+    assert (doctor.code, "tasks:submit" in doctor.out) == (0, False)
+
+
 async def application_of(receiver, platform_dsn, node, folder, credentials):
     api = Api(node.base_url, credentials)
     async with api.http:
