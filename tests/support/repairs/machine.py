@@ -16,6 +16,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from tests.support.repairs.scene import EARLIER, failing, scene
 
 STEPS = 14
+BATCH = 10
+"""After ten examples, Hypothesis mostly makes small changes to earlier ones, and each costs seconds here. So each ten
+get a seed of their own. The first of them is always the shortest sequence, and does not count."""
 ADVICE = re.compile(r"receiver (replay --missing|quarantine redeliver.*|quarantine discard --cause .*)$")
 
 
@@ -83,12 +86,13 @@ class Repairs(RuleBasedStateMachine):
         self.scene.orbit.restore(dump)
         self.expected, self.orbit_went_back = set(expected), True
 
-    @rule(name=st.sampled_from("abc"), waiting=st.integers(0, 1), backup=st.booleans())
-    def rename(self, name, waiting, backup):
+    @rule(name=st.sampled_from("abc"), waiting=st.integers(0, 1), backup=st.booleans(), later=st.integers(0, 1))
+    def rename(self, name, waiting, backup, later):
         self.results(waiting, consume=False)
         self.scene.rename(name)
         if backup:
             self.backup()
+        self.results(later, consume=bool(later))
 
     @rule(options=st.sampled_from([(), ("--tasks",)]))
     def prune(self, options):
@@ -138,7 +142,7 @@ class Repairs(RuleBasedStateMachine):
 def run(seed, sequences):
     """Raise AssertionError with a sequence that ends wrongly."""
     settings = hypothesis.settings(
-        max_examples=sequences,
+        max_examples=BATCH,
         stateful_step_count=STEPS,
         deadline=None,
         database=None,
@@ -148,7 +152,8 @@ def run(seed, sequences):
         report_multiple_bugs=False,
     )
     with scene() as made:
-        run_state_machine_as_test(hypothesis.seed(seed)(lambda: Repairs(made)), settings=settings)
+        for done in range(0, sequences, BATCH - 1):
+            run_state_machine_as_test(hypothesis.seed(f"{seed}.{done}")(lambda: Repairs(made)), settings=settings)
 
 
 if __name__ == "__main__":

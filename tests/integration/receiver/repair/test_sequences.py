@@ -178,4 +178,4 @@ def test_the_steps_after_a_restore_of_orbit_name_the_tasks_that_get_a_second_end
 
 @pytest.mark.long
 def test_random_sequences():
-    machine.run(seed=1, sequences=25)
+    machine.run(seed=1, sequences=18)
