@@ -242,7 +242,7 @@ def _subscribe(settings: Settings) -> None:
     if others := run(other_names(settings)):
         say(
             f"note: {settings.consumer_name} is a receiver beside {', '.join(others)}, and each one gets every result;"
-            " if you meant one of these, correct RECEIVER_NAME"
+            " if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"
         )
     name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
     say(f"next, run: {name}receiver consume")

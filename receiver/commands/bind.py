@@ -30,6 +30,8 @@ async def bind(settings: ConsumeSettings) -> None:
 
     The first `receiver consume` does this by itself. Run it to change RECEIVER_NAME or the database, or to go on
     without RECEIVER_HANDLER. Stop the subscription's receivers first. Needs the permission events:manage.
+
+    For a new name, set RECEIVER_NAME to it, and ORBIT_SUBSCRIPTION_ID to the old name's subscription.
     """
     configure_logging("WARNING")
     async with (

@@ -37,7 +37,7 @@ LONGEST: Final = timedelta(days=36500)
     "--older-than",
     type=Duration(SHORTEST, LONGEST),
     required=True,
-    help="Only what was stored so long ago, such as 90d.",
+    help="Only what was stored so long ago, such as 90d; at least 1d.",
 )
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say what would be removed.")
 @click.option(

@@ -218,6 +218,10 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
             known.update(found or ())
         remains = await _discard_in_orbit(settings, rows, sorted(known))
         states = await rows.states(known)
+        if cause is not None and not known and await rows.open_ids():
+            say(
+                "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
+            )
     for one in _with(State.STORED, states):
         say(f"the result of delivery {one} is already stored, and a discard does not undo that")
     if cause is not None:

@@ -22,6 +22,7 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
+from receiver.commands.dangers import before_replay
 from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_located, run, say
 from receiver.consume.run import find_subscription
 from receiver.inbox import state
@@ -118,6 +119,8 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
+        if not dry_run:
+            await before_replay(lane, settings, subscription, selections[0].source)
         work = await stack.enter_async_context(replaying(client, settings))
         pages = {}
         for selection in selections:
@@ -134,7 +137,8 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
             for selection in pages:
                 if selection.source is ReplaySource.EARLIER and not await work.note_earlier(selection):
                     say("this Orbit cannot record results from before the subscription: replay again after a restore")
-            await Gone(client, lane, settings.scope, settings.subscription_id).note()
+            if await Gone(client, lane, settings.scope, settings.subscription_id).note():
+                say("some lost results cannot be replayed, because Orbit has removed them; see: receiver status")
             if await state.usable(lane) is None:
                 await lane.run(partial(declare_over, scope=settings.scope), budget_s=state.CALL_S)
                 await restores.forget(lane, settings.scope)

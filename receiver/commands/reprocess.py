@@ -18,6 +18,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
+from receiver.commands.dangers import before_reprocess
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.inbox import state
@@ -30,6 +31,8 @@ from receiver.settings import load, load_mistakes, warn_of_exposure
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
+    from receiver.handler.function import OnResult
+    from receiver.handler.mistakes import Mistakes
     from receiver.settings import Settings
 
 _NAME_LENGTH: Final = 48
@@ -52,11 +55,11 @@ def reprocess(name: str, function: str) -> None:
     details = read_settings(wants_details)
     try:
         parse_name(name, "--run", max_length=_NAME_LENGTH)
-        handler = Handler(load_handler(function), read_settings(load_mistakes))
+        loaded = load_handler(function)
     except (InvalidValue, SettingsError) as error:
         fail(str(error).replace(VARIABLE, "--handler"), USAGE)
     warn_of_exposure(settings.dsn)
-    done = run(_reprocess(settings, name, handler, details=details))
+    done = run(_reprocess(settings, name, loaded, read_settings(load_mistakes), details=details))
     write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
     if done.pruned:
         say(f"results that `receiver prune` has removed, and the function did not get: {done.pruned}")
@@ -69,16 +72,19 @@ def reprocess(name: str, function: str) -> None:
         say(f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials")
 
 
-async def _reprocess(settings: Settings, name: str, handler: Handler, *, details: bool) -> Position:
+async def _reprocess(
+    settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, details: bool
+) -> Position:
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_again(lane)
             if reason := await state.usable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
+            await before_reprocess(lane, settings, function)
             async with Reader(settings.dsn) as reader:
                 size = await reader.size()
             with closing(Index()) as index:
-                return await _finish(Run(lane, index, settings.scope, name, handler), index, size)
+                return await _finish(Run(lane, index, settings.scope, name, Handler(function, mistakes)), index, size)
     except HandlerFailed as failed:
         if details and failed.error is not None:
             for line in "".join(traceback.format_exception(failed.error)).splitlines():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import contextmanager
 from functools import partial, wraps
@@ -88,7 +89,20 @@ def with_settings(
 
 def say(text: str) -> None:
     """Print a message for the user on stderr."""
-    click.echo(text, err=True)
+    click.echo(_as_typed(text), err=True)
+
+
+def _as_typed(text: str) -> str:
+    """Under `manage.py receiver`, advise commands in that form. The bare `receiver` would lack Django's settings."""
+    program, context = sys.argv[0], click.get_current_context(silent=True)
+    if (
+        not program.endswith(" receiver")
+        or context is None
+        or not isinstance(group := context.find_root().command, click.Group)
+    ):
+        return text
+    typed = f"python {program}" if program.endswith(".py receiver") else program
+    return re.sub(rf"(?:(?<=: )|(?<=`))receiver(?= (?:{'|'.join(group.commands)})\b)", lambda _: typed, text)
 
 
 def fail(message: str, code: int) -> NoReturn:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sqlalchemy.exc import StatementError
@@ -30,6 +31,7 @@ from orbit.mysql.transaction import CANCELLED
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
+from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler.function import Function, NeedsThread, OnResult, unsuitable
 from receiver.handler.guard import NotAllowed
@@ -78,6 +80,12 @@ def load_handler(name: str) -> OnResult:
 def line_of_handler(handler: OnResult) -> str | None:
     """Return where a function is defined, or where a router was made."""
     return line_of_router(handler) if isinstance(handler, Router) else Function(handler).line
+
+
+def name_of_handler(handler: OnResult) -> str:
+    """Return a name that stays when lines are added above a handler, or its program moves to another folder."""
+    file = PurePath((line_of_handler(handler) or "").rpartition(":")[0]).name
+    return f"{file}:{'Router' if isinstance(handler, Router) else called(handler).__qualname__}"
 
 
 class Handler:

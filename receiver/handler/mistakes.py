@@ -23,6 +23,7 @@ class Kind(StrEnum):
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
     SECOND_NAME = "second_name"
+    LEFT_OUT = "left_out"
 
 
 _TEXTS: Final = {
@@ -45,7 +46,16 @@ _TEXTS: Final = {
         "A receiver with another name, on the same queue and database, also uses your handler",
         (
             "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"
-            " RECEIVER_NAME, and a receiver for another purpose needs its own RECEIVER_HANDLER."
+            " RECEIVER_NAME, and a receiver for another purpose needs its own RECEIVER_HANDLER. If you meant to rename"
+            " the receiver, results still wait for its old name: set ORBIT_SUBSCRIPTION_ID to that name's subscription"
+            " for good, and run `receiver bind` with the new name."
+        ),
+    ),
+    Kind.LEFT_OUT: (
+        "After `receiver bind`, the receiver has run for a while without your handler",
+        (
+            "Results of that time are stored without your rows. To add these, run `receiver reprocess` with a function"
+            " that skips the rows that exist."
         ),
     ),
 }

@@ -12,7 +12,7 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
-from receiver.handler.call import line_of_handler
+from receiver.handler.call import line_of_handler, name_of_handler
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated, sql
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from receiver.handler.mistakes import Mistakes
-    from receiver.settings import ConsumeSettings
+    from receiver.settings import ConsumeSettings, Settings
 
 MOST: Final = 20
 """So many are shown. Further ones appear when these are dismissed."""
@@ -35,6 +35,9 @@ PAUSE_S: Final = 1.0
 
 _PREFIX: Final = "mistake:"
 _LINE: Final = "handler_line"
+_NAME: Final = "handler_name"
+_NONE: Final = ""
+"""In place of the line, once a name that had a handler has run without it."""
 _SAME_LINE: Final = sql(
     f"SELECT consumer_name FROM receiver_state WHERE queue_id = $queue_id AND name = '{_LINE}' AND value = $line"  # noqa: S608
     " AND consumer_name NOT IN ($names) LIMIT 1"
@@ -69,32 +72,66 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
 
 
 async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
-    """Remember where the handler is defined. At a name's first start, record a mistake if another name has it too.
+    """Remember where the handler is defined, before events are stored.
 
-    That can be intended, so it is not refused, and is not recorded again. Raises NotCommitted. Safe to cancel.
+    Record a mistake at a name's first start if another name has the same handler, and when a handler is back after the
+    name has run without one. Both can be intended, so they are not refused. Raises NotCommitted. Safe to cancel.
     """
-    line = None if settings.handler is None else line_of_handler(settings.handler)
+    line = _NONE if settings.handler is None else line_of_handler(settings.handler)
     if line is None or await state.usable(lane) is not None:
         return
+    name = _NONE if settings.handler is None else name_of_handler(settings.handler)
     before = await lane.read(lambda tx: state.read(tx, settings.scope, _LINE), budget_s=state.CALL_S)
+    if (before or _NONE, await usual_handler(lane, settings) or _NONE) == (line, name):
+        return
 
     async def work(transaction: Transaction) -> None:
-        asked = {
-            "queue_id": settings.scope["queue_id"],
-            "line": line,
-            "names": [settings.consumer_name, *earlier_names],
-        }
-        if (other := await transaction.fetch_one(_SAME_LINE, asked)) and before is None:
-            mistake = Mistake(Kind.SECOND_NAME, line)
-            _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
-            values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
-            for name in sorted((settings.consumer_name, other[0])):  # nobody watches a name that is a typing mistake
-                await _write(settings.scope | {"consumer_name": name}, values, transaction)
         await state.write(transaction, settings.scope, _LINE, line)
+        await state.write(transaction, settings.scope, _NAME, name)
 
-    if before != line:
-        with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
-            await lane.run(work, budget_s=state.CALL_S)
+    with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
+        if before is None and (other := await twin(lane, settings, earlier_names)):
+            await note_twin(lane, settings, other)
+        if before == _NONE:
+            await _note(lane, settings, Mistake(Kind.LEFT_OUT, line), settings.consumer_name)
+        await lane.run(work, budget_s=state.CALL_S)
+
+
+async def usual_handler(lane: Lane, settings: Settings) -> str | None:
+    """Return the `name_of_handler` with which a receiver has last started. Raises NotCommitted. Safe to cancel."""
+    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _NAME), budget_s=state.CALL_S)) or None
+
+
+class Twin(NamedTuple):
+    """Another receiver on the same queue and database, whose handler is defined at the same line."""
+
+    name: str
+    line: str
+
+
+async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> Twin | None:
+    """Find such a receiver. Raises NotCommitted. Safe to cancel."""
+    if settings.handler is None or (line := line_of_handler(settings.handler)) is None:
+        return None
+    names = [settings.consumer_name, *earlier_names]
+    found = await if_migrated(Rows(lane, settings.scope, state.CALL_S).fetch(_SAME_LINE, line=line, names=names))
+    return Twin(found[0][0], line) if found else None
+
+
+async def note_twin(lane: Lane, settings: ConsumeSettings, other: Twin) -> None:
+    """Record it under both names: nobody watches one that is a typing mistake. Raises DatabaseError. Safe to cancel."""
+    await _note(lane, settings, Mistake(Kind.SECOND_NAME, other.line), settings.consumer_name, other.name)
+
+
+async def _note(lane: Lane, settings: ConsumeSettings, mistake: Mistake, *names: str) -> None:
+    _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
+
+    async def work(transaction: Transaction) -> None:
+        values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
+        for name in sorted(names):
+            await _write(settings.scope | {"consumer_name": name}, values, transaction)
+
+    await lane.run(work, budget_s=state.CALL_S)
 
 
 async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Recorded]:

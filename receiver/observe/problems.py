@@ -32,6 +32,10 @@ TESTED: Final = "the database is tested until they can"
 """The check `outage` has the first text, and then this one or a reason."""
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
+_STAY_MISSING: Final = (
+    " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
+    " lost, or discard them."
+)
 _EVERY: Final = "Your handler fails for every event"
 _STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
 
@@ -98,7 +102,7 @@ def problems(
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
                 " because it is called again. If a receiver has stored results during a restore, stop it and load the"
-                " dump once more. Then run:",
+                f" dump once more.{_STAY_MISSING if refused > 0 else ''} Then run:",
                 command="receiver replay --missing",
                 section="ReceiverEventsMissing",
                 urgent=True,
@@ -176,10 +180,10 @@ def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
     if spared := sorted({name for one in notes for name in one.spared}):
         yield Problem(
             source="database",
-            title=f"Tables were created again under a running receiver, but not these: {', '.join(spared)}",
-            advice="If a restore is running, wait for its end. If it is over, results were stored in the middle of it,"
-            " and your rows can be doubled or missing: stop all receivers, and load the dump again. If there was no"
-            " restore, restart the receiver and run:",
+            title=f"Tables were created again, as by a restore, but not these: {', '.join(spared)}",
+            advice="If a restore is running, wait for its end. If it is over, it has left out tables, or results"
+            " were stored in the middle of it. Your rows can then be doubled or missing: stop all receivers, and load"
+            " the dump again, with all tables. If there was no restore, restart the receiver and run:",
             command="receiver dismiss",
             section="ReceiverEventsMissing",
             urgent=True,
@@ -277,7 +281,7 @@ def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {run}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
-        repair = _REPAIR if _of_handler(cause) else "Remove the cause; `receiver quarantine list` has the details."
+        repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
         if what := meaning_of(cause):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
         advice = f"{_EVERY}. {repair} {run}" if every and _of_handler(cause) else f"{repair} {run}"

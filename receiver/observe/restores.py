@@ -18,6 +18,7 @@ import msgspec
 from orbit.protocol.json.values import new_id
 from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated
+from receiver.setup.recreated import IN_USE, spared_since_note
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -66,7 +67,10 @@ class Witness:
 async def notes(lane: Lane | LanePool, scope: Mapping[str, str]) -> dict[str, Seen]:
     """Return the notes by their names. Raises NotCommitted. Safe to cancel."""
     reading = Rows(lane, scope, state.CALL_S).fetch(state.NAMED_LIKE, pattern=f"{_PREFIX}%", most=_MOST)
-    return {name: msgspec.json.decode(value, type=Seen) for name, value, _ in await if_migrated(reading) or ()}
+    found = {name: msgspec.json.decode(value, type=Seen) for name, value, _ in await if_migrated(reading) or ()}
+    if spared := await if_migrated(lane.read(partial(spared_since_note, scope=scope), budget_s=state.CALL_S)):
+        found[IN_USE] = Seen([], spared)
+    return found
 
 
 async def forget(lane: Lane, scope: Mapping[str, str], *, also_partial: bool = False) -> int:

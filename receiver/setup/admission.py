@@ -17,10 +17,10 @@ from receiver.inbox.access import sql
 from receiver.inbox.outcome import InvalidEvent
 from receiver.setup import names
 from receiver.setup.binding import HANDLER
-from receiver.setup.recreated import OVER, Tables
+from receiver.setup.recreated import IN_USE, OVER, Tables
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -80,17 +80,20 @@ class Admission:
             await self._notes(transaction)
             return {}
         await self.tables.look(transaction, transaction.written)
-        pruned = [parse_time(one, state.TASKS_PRUNED_UNTIL) for one in await self._notes(transaction)]
+        notes = await self._notes(transaction)
+        if self._has_state and (in_use := self.tables.to_note(notes.get((self.names.current, IN_USE)))):
+            await state.write(transaction, self._settings.scope, IN_USE, in_use)
+        pruned = [parse_time(value, note) for (_, note), value in notes.items() if note == state.TASKS_PRUNED_UNTIL]
         # Only an Orbit that went back delivers such an event, and the inbox no longer recognises it.
         return {one.event_id: InvalidEvent(_PRUNED) for one in events if pruned and one.occurred_at <= max(pruned)}
 
-    async def _notes(self, transaction: Transaction) -> Collection[str]:
-        """Raise Refusal, or return up to when rows were pruned under each name."""
+    async def _notes(self, transaction: Transaction) -> dict[tuple[str, str], str]:
+        """Raise Refusal, or return the notes by their owners and names."""
         settings, name, of_names = self._settings, self.names.current, names.PREFIX + self._settings.subscription_id
         asked = {
             "owners": [name, names.OWNER, *self.names.others],
             "queue_id": settings.scope["queue_id"],
-            "names": [HANDLER, OVER, state.TASKS_PRUNED_UNTIL, of_names],
+            "names": [HANDLER, OVER, IN_USE, state.TASKS_PRUNED_UNTIL, of_names],
         }
         rows = await transaction.fetch(_NOTES, asked) if self._has_state else []
         notes = {(owner, note): value for owner, note, value in rows}
@@ -106,7 +109,7 @@ class Admission:
             now = msgspec.json.decode(text, type=names.Names)
             if now.current != name or not set(now.others) <= set(self.names.others):
                 raise _refusal("the subscription was bound to another name meanwhile: restart the receiver")
-        return [value for (_, note), value in notes.items() if note == state.TASKS_PRUNED_UNTIL]
+        return notes
 
 
 def _refusal(reason: str) -> Refusal:

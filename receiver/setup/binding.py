@@ -38,8 +38,8 @@ DATABASE_ID: Final = "database_id"
 HANDLER: Final = "handler"
 REBIND: Final = "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
 NAME_HANDLER: Final = (
-    "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. Only if you have"
-    " removed the handler for good, run: receiver bind"
+    "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. With Django, use"
+    " manage.py, or set DJANGO_SETTINGS_MODULE. Only if you have removed the handler for good, run: receiver bind"
 )
 OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
 UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"

@@ -5,12 +5,16 @@ tells when a restore is over, so a person must.
 
 MySQL also gives a table a new CREATE_TIME for ALTER TABLE. That differs from a restore in that it changes the table's
 definition. A transaction that has written to a table keeps it from being dropped, so a look at its end misses nothing.
+
+The tables in use are also noted in `receiver_state`, so that a restore of only some of them shows although no receiver
+ran at the time.
 """
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -28,6 +32,9 @@ if TYPE_CHECKING:
 
 OVER: Final = "restore_over"
 """In `receiver_state`: the times of the tables at the last `receiver replay`."""
+IN_USE: Final = "tables_in_use"
+"""In `receiver_state`: a `_Note`."""
+_NOTED_MOST: Final = 400  # these fit into a value
 
 _TABLES: Final = (
     f"SELECT {SERVER_ID}, TABLE_NAME, CAST(CREATE_TIME AS CHAR) FROM information_schema.TABLES"  # noqa: S608 - constant
@@ -58,8 +65,26 @@ _DEFINITIONS: Final = [
 @dataclass(slots=True)
 class _Table:
     created: str
-    definition: int
+    definition: str
     recreated: bool = False
+
+
+class _Note(msgspec.Struct, frozen=True):
+    """The time of creation and the definition of each table that was in use when an event was last stored."""
+
+    server: str = ""
+    tables: dict[str, tuple[str, str]] = {}
+
+    @classmethod
+    def of(cls, text: str | None) -> _Note:
+        return msgspec.json.decode(text, type=cls) if text else cls()
+
+    def spared(self, now: _Note) -> list[str]:
+        """If some tables were created again since, return those that were not."""
+        pairs = {name: (then, now.tables[name]) for name, then in self.tables.items() if name in now.tables}
+        if now.server == self.server and any(a != b and a[1] == b[1] for a, b in pairs.values()):
+            return sorted(name for name, (a, b) in pairs.items() if a == b)
+        return []
 
 
 class Tables:
@@ -85,6 +110,16 @@ class Tables:
         for name, one in found.items():
             one.recreated = accepted.get(name) != one.created
         return sorted(name for name, one in found.items() if one.recreated and name.upper() in self._used)
+
+    def to_note(self, noted: str | None) -> str | None:
+        """Return the next value of IN_USE, or None if it stays. One that shows a partial restore stays for a person."""
+        then = _Note.of(noted)
+        if unused := {name.upper() for name in then.tables} - self._used:
+            self._used |= unused
+            return None  # the next look includes them
+        used = sorted(name for name in self._known if name.upper() in self._used)[:_NOTED_MOST]
+        now = _Note(self._server, {name: (self._known[name].created, self._known[name].definition) for name in used})
+        return None if now == then or then.spared(now) else msgspec.json.encode(now).decode()
 
     def accept(self) -> None:
         """Take the tables as they were last seen."""
@@ -123,9 +158,21 @@ async def declare_over(transaction: Transaction, scope: Mapping[str, str]) -> No
     await state.write(transaction, scope, OVER, msgspec.json.encode(times).decode())
 
 
-async def _definitions(transaction: Transaction, names: list[str]) -> dict[str, int]:
-    parts: dict[str, set[tuple[object, ...]]] = {name: set() for name in names}
+async def spared_since_note(transaction: Transaction, scope: Mapping[str, str]) -> list[str]:
+    """If only some tables were created again since an event was last stored, return the others."""
+    then = _Note.of(await state.read(transaction, scope, IN_USE))
+    rows = await transaction.fetch(_NAMED, {"names": sorted(then.tables)}) if then.tables else []
+    times = {name: at for _, name, at in rows if name in then.tables and then.tables[name][0] != at}
+    if not times:
+        return []
+    changed = {name: (times[name], one) for name, one in (await _definitions(transaction, list(times))).items()}
+    same = {name: then.tables[name] for _, name, _ in rows if name in then.tables}
+    return then.spared(_Note(rows[0][0], same | changed))
+
+
+async def _definitions(transaction: Transaction, names: list[str]) -> dict[str, str]:
+    parts: dict[str, set[str]] = {name: set() for name in names}
     for statement in _DEFINITIONS:
         for row in await transaction.fetch(statement, {"names": names}):
-            parts.get(row[0], set()).add(row)
-    return {name: hash(frozenset(rows)) for name, rows in parts.items()}
+            parts.get(row[0], set()).add(repr(row))
+    return {name: sha256(repr(sorted(rows)).encode()).hexdigest()[:16] for name, rows in parts.items()}

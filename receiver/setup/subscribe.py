@@ -98,6 +98,9 @@ async def located(settings: ConsumeSettings) -> ConsumeSettings:
     else:
         others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
         reason = f"the queue has no subscription of the receiver {name}; {others}run: receiver init --subscribe"
+        if names:
+            ids = ", ".join(f"{receiver} has {subscription_id}" for subscription_id, receiver in sorted(names.items()))
+            reason += f". That adds a receiver. To rename one instead, set it for `receiver bind` ({ids})"
     raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
 
 

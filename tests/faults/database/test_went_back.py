@@ -202,6 +202,41 @@ async def test_an_automatic_replay_in_the_middle_of_a_restore_that_keeps_the_tab
     assert (await orders(dsn), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
 
 
+@pytest.mark.parametrize("left_out", ["orders", "receiver_inbox"])
+async def test_a_dump_of_only_some_tables_is_reported_although_no_receiver_ran(receiver, variables, results, left_out):
+    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    await receiver.sql(business.TABLE)
+    async with hasty(variables):
+        await results(1)
+        earlier = await asyncio.to_thread(dump, dsn)
+        await results(1)
+    for table in sorted(earlier):
+        if (table == "orders") != (left_out == "orders"):
+            await asyncio.to_thread(load_table, dsn, table, earlier[table])
+    async with hasty(variables):
+        await results(1)  # storing does not make it forget
+    assert f"not these: {left_out}" in await problems(variables)
+    (status, replayed) = await ran("status", "replay --missing", variables=variables)
+    assert (status.code, "not these" in replayed.said[0]) == (1, True)
+    assert [one.code for one in await ran("status", "dismiss", "status", variables=variables)] == [1, 0, 0]
+
+
+async def test_a_whole_dump_and_a_migration_beside_a_stopped_receiver_raise_no_alarm(receiver, variables, results):
+    dsn, variables = receiver.dsns.admin, variables | HANDLER
+    await receiver.sql(business.TABLE)
+    async with hasty(variables):
+        tasks = await results(1)
+        earlier = await asyncio.to_thread(dump, dsn)
+        tasks += await results(1)
+    for table, rows in earlier.items():
+        await asyncio.to_thread(load_table, dsn, table, rows)
+    (replayed,) = await ran("replay --missing", variables=variables)
+    await eventually(lambda: receiver.sql(NEXT_SECOND), bool)
+    await receiver.sql("ALTER TABLE orders ADD COLUMN note TEXT, ALGORITHM=COPY")
+    assert ("warning" in str(replayed.said), await problems(variables)) == (False, "")
+    assert await orders(dsn) == dict.fromkeys(tasks, 1)
+
+
 async def test_a_restore_that_was_noticed_too_late_is_reported_beyond_a_restart(receiver, variables, results):
     """The user's table went back before the receiver's start."""
     dsn, variables = receiver.dsns.admin, variables | HANDLER

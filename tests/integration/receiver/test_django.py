@@ -72,6 +72,10 @@ async def test_the_sites_own_tests_pass(site):
     assert "consume" in await manage("help", "receiver", variables=site)
 
 
+async def test_advice_has_the_form_in_which_the_command_was_typed(variables):
+    assert "manage.py receiver consume" in await manage("receiver", "init", "--subscribe", variables=variables)
+
+
 @pytest.mark.long
 async def test_each_result_has_one_row_although_the_receiver_is_killed(dsn, variables, api, platform_dsn):
     assert await migrate(dsn, check=True) == []

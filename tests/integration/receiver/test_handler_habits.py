@@ -3,7 +3,9 @@
 import asyncio
 import gc
 import inspect
+import os
 import signal
+import sys
 import threading
 import warnings
 from contextlib import suppress
@@ -339,6 +341,45 @@ async def test_a_second_name_with_the_same_handler_is_reported_once(variables, a
     assert await start_and("status", "dismiss", name="typo", function="on_result") == [1, 0]
     assert await start_and("status", name="typo", function="on_result") == [0]
     assert await start_and("status", name="shop", function="on_result") == [1]
+
+
+async def test_a_replay_under_a_second_name_asks_a_person_and_is_reported_after_a_script(receiver, variables, api, ran):
+    await receiver.sql(business.TABLE)
+    variables = variables | {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+    async with Receiver(variables=variables):
+        await cancelled_task(api)
+        await eventually(lambda: receiver.sql("SELECT 1 FROM orders"))
+    second = variables | {"RECEIVER_NAME": "typo", "ORBIT_SUBSCRIPTION_ID": await subscribe(api)}
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, b"\n")
+        words = (sys.executable, "-m", "receiver.cli", "replay", "--all")
+        asked = await asyncio.create_subprocess_exec(*words, env=os.environ | second, stdin=terminal, stderr=terminal)
+        assert await asyncio.wait_for(asked.wait(), 60) == 1
+        assert b"[y/N]" in os.read(keyboard, 4096)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}]
+    replayed, status = await ran("replay --all", "status", variables=second)
+    assert ("same handler" in str(replayed.said), replayed.code, status.code) == (True, 0, 1)
+
+
+async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler_is_reported(variables, ran):
+    own, other = (f"{business.__name__}:{name}" for name in ("on_result", "on_own_connection"))
+    usual = variables | {"RECEIVER_HANDLER": own}
+    async with Receiver(variables=usual):
+        pass
+    answers = [
+        *await ran("replay --missing", f"reprocess --run a --handler {other}", variables=usual),
+        *await ran(
+            "replay --missing", f"reprocess --run b --handler {own}", variables=usual | {"RECEIVER_HANDLER": other}
+        ),
+    ]
+    assert ["warning" in str(one.said) for one in answers] == [False, False, True, True]
+    await ran("bind", "replay --missing", variables=variables)
+    async with Receiver(variables=usual):
+        assert [one.code for one in await ran("status", "dismiss", "status", variables=usual)] == [1, 0, 0]
 
 
 async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(
