@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+NAME: Final = "receiver-handler"
+"""These threads have the whole context, so `handed` leaves them alone."""
+
 MOST: Final = 512
 """Python cannot end a thread, so those of calls that hang add up."""
 
@@ -46,7 +49,7 @@ async def in_thread(function: Callable[[], T]) -> T:
 
     if not _places.acquire(blocking=False):
         raise NotAllowed(f"{MOST} earlier calls have never returned: give them a timeout, and restart the receiver")
-    thread = threading.Thread(target=run, name="receiver-handler", daemon=True)
+    thread = threading.Thread(target=run, name=NAME, daemon=True)
     try:
         thread.start()
     except RuntimeError:

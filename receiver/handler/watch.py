@@ -9,8 +9,6 @@ import sys
 import warnings
 from contextlib import suppress
 from functools import cache, wraps
-from itertools import takewhile
-from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import getcurrent
@@ -20,12 +18,13 @@ from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
 from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, writes
+from receiver.handler.handed import HANDED, lines_of, watch_threads
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.handler.transaction import CURRENT, HARMLESS, SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import CoroutineType, FrameType
+    from collections.abc import Callable, Sequence
+    from types import CoroutineType
 
     from receiver.handler.function import Function
     from receiver.handler.transaction import Call
@@ -37,6 +36,7 @@ def watch() -> None:
     """Set the hooks that are still missing."""
     _watch_awaits()
     _watch_sqlalchemy()
+    watch_threads()
     if hasattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper"):
         _watch_django()
 
@@ -98,7 +98,9 @@ def _watch_django() -> None:
 
 def _check(cursor: Any, sql: str) -> None:
     """Look at a statement that another connection is about to send. In a strict call, raise NotAllowed instead."""
-    call = CURRENT.get()
+    call, handed = CURRENT.get(), None
+    if call is None and (handed := HANDED.get()) is not None and not handed.expired:
+        call = handed.call
     if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not writes(sql):
         return
     # Only the server knows whether two addresses are the same.
@@ -109,24 +111,28 @@ def _check(cursor: Any, sql: str) -> None:
     ours = call.dbapi.application
     if server != ours.server_id or (database != ours.database and f"{ours.database}." not in sql.replace("`", "")):
         return
-    if call.strict and not call.succeeded:
-        call.dbapi.refuse(_OUTSIDE)
-    call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call)))
+    if handed is None:
+        if call.strict and not call.succeeded:
+            call.dbapi.refuse(_OUTSIDE)
+        call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call)))
+        return
+    if call.strict and not call.dbapi.ended:
+        call.dbapi.fail(refusal := NotAllowed(_OUTSIDE))
+        if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost
+            raise refusal
+    handed.report(Mistake(Kind.OUTSIDE_WRITE, _line(call, handed.lines)))
 
 
-def _line(call: Call) -> str:
+def _line(call: Call, handed_at: Sequence[str] = ()) -> str:
     """Return the user's line that has led here.
 
     An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks
-    at the greenlet's parent, and at what the handler is awaiting.
+    at the greenlet's parent, at the code that has handed the work to a thread, and at what the handler is awaiting.
     """
-    frames: list[FrameType] = []
-    for innermost in (sys._getframe(), getattr(getcurrent().parent, "gr_frame", None)):  # noqa: SLF001 - documented
-        stack = (frame for frame, _ in walk_stack(innermost)) if innermost is not None else ()
-        frames += takewhile(lambda frame: frame.f_globals.get("__name__") != "asyncio.events", stack)
     awaiting = []
     coroutine = None if call.task is None else call.task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        awaiting.append(frame)
+        awaiting.append(f"{frame.f_code.co_filename}:{frame.f_lineno}")
         coroutine = getattr(coroutine, "cr_await", None)
-    return line_among([f"{one.f_code.co_filename}:{one.f_lineno}" for one in (*awaiting, *reversed(frames))])
+    parent = lines_of(getattr(getcurrent().parent, "gr_frame", None))
+    return line_among([*awaiting, *handed_at, *parent, *lines_of(sys._getframe())])  # noqa: SLF001 - documented

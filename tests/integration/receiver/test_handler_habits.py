@@ -6,17 +6,23 @@ import inspect
 import signal
 import threading
 import warnings
-from contextlib import suppress
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta, timezone
+from queue import SimpleQueue
 
+import anyio.to_thread
 import pytest
 import sqlalchemy as sa
+from asgiref.sync import sync_to_async
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from orbit.mysql.dsn import DSN
 from receiver import Receiver, Router, testing
+from receiver.handler import handed
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Kind, Mistakes
 from receiver.inbox.outcome import HandlerFailed
@@ -257,15 +263,39 @@ async def own(receiver):
         async with async_sessionmaker(async_engine).begin() as session:
             session.add(Note(name=event.event_id))
 
+    def insert(handler, event):
+        with engine.begin() as connection:
+            lines[handler] = next_line()
+            connection.execute(add(event.event_id))
+
     async def threaded(_, event):
-        def insert():
-            with engine.begin() as connection:
-                lines[threaded] = next_line()
-                connection.execute(add(event.event_id))
+        await asyncio.to_thread(insert, threaded, event)
 
-        await asyncio.to_thread(insert)
+    async def in_executor(_, event):
+        await asyncio.get_running_loop().run_in_executor(None, insert, in_executor, event)
 
-    yield (plain, asynchronous, threaded), lines
+    def in_pool(_, event):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(insert, in_pool, event=event)  # nobody asks for its exception
+
+    def in_pool_of_thread(_, event):
+        class Own(threading.Thread):
+            def run(self):
+                with ThreadPoolExecutor() as pool:
+                    pool.submit(insert, in_pool_of_thread, event)
+
+        (thread := Own()).start()
+        thread.join()
+
+    def in_thread(_, event):
+        def quietly():
+            with suppress(NotAllowed):
+                insert(in_thread, event)
+
+        (thread := threading.Thread(target=quietly)).start()
+        thread.join()
+
+    yield (plain, asynchronous, threaded, in_executor, in_pool, in_pool_of_thread, in_thread), lines
     await async_engine.dispose()
 
 
@@ -278,7 +308,7 @@ async def test_a_write_through_another_connection_is_named_with_its_line_and_goe
         assert mistakes.count == 0
     with pytest.warns(testing.HandlerWarning, match=lines[handlers[0]]):
         await testing.apply(handlers[0], testing.make_event(), dsn=receiver.dsns.admin.render())
-    assert len(await notes(receiver)) == 7
+    assert len(await notes(receiver)) == 2 * len(handlers) + 1
 
 
 async def test_a_router_refuses_that_write_before_it_is_sent(receiver, lane, own):
@@ -289,6 +319,110 @@ async def test_a_router_refuses_that_write_before_it_is_sent(receiver, lane, own
             await apply(lane, router, mistakes=Mistakes(accept_outside_writes=True))
         assert failed.value.line == lines[handler]
     assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+@pytest.fixture
+def insert(receiver):
+    """A write through the application's own engine."""
+    engine = engine_of(receiver.dsns.admin)
+
+    def insert(name):
+        with engine.begin() as connection:
+            connection.execute(add(name))
+
+    return insert
+
+
+def routed(function):
+    (router := Router()).on("*")(function)
+    return router
+
+
+@pytest.mark.parametrize("pool", ["loop", "anyio", "asgiref"])
+async def test_a_pool_thread_that_a_handler_has_started_serves_the_application(receiver, lane, insert, pool):
+    loop, executor, mistakes = asyncio.get_running_loop(), ThreadPoolExecutor(1), Mistakes()
+    started, written, threads = asyncio.Event(), asyncio.Event(), []
+    loop.set_default_executor(executor)
+    run = {
+        "loop": lambda function: loop.run_in_executor(None, function),
+        "anyio": anyio.to_thread.run_sync,
+        "asgiref": lambda function: sync_to_async(function, thread_sensitive=False, executor=executor)(),
+    }[pool]
+
+    async def handler(*_):
+        before = threading.enumerate()
+        threads.append(await run(threading.current_thread))
+        assert threads[0] not in before
+        started.set()
+        await written.wait()
+
+    async def serve(name):
+        await run(lambda: (insert(name), threads.append(threading.current_thread())))
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(apply(lane, routed(handler), mistakes=mistakes))
+        await started.wait()
+        await serve("during")
+        written.set()
+    await serve("after")
+    assert (await notes(receiver), mistakes.count, len(set(threads))) == ({"during", "after"}, 0, 1)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("kind", ["thread", "pool"])
+async def test_work_that_outlives_its_call_is_reported_and_not_refused(receiver, lane, insert, kind, fails):
+    go, pool, mistakes = threading.Event(), ThreadPoolExecutor(1), Mistakes()
+
+    def later():
+        go.wait()
+        insert("late")
+
+    def handler(*_):
+        threading.Thread(target=later).start() if kind == "thread" else pool.submit(later)
+        if fails:
+            raise LookupError
+
+    try:
+        with pytest.raises(HandlerFailed, match="LookupError") if fails else nullcontext():
+            await apply(lane, routed(handler), mistakes=mistakes)
+    finally:
+        go.set()
+    await until(lambda: mistakes.count == 1)
+    await asyncio.to_thread(pool.shutdown)
+    assert ([one.kind for one in mistakes.take()], await notes(receiver)) == ([Kind.OUTSIDE_WRITE], {"late"})
+
+
+async def test_a_worker_that_a_handler_has_started_is_no_mistake(receiver, lane, insert, monkeypatch):
+    jobs, mistakes = SimpleQueue(), Mistakes()
+    worker = threading.Thread(target=lambda: [insert(name) for name in iter(jobs.get, None)], daemon=True)
+    await apply(lane, routed(lambda *_: worker.start()), mistakes=mistakes)
+    jobs.put("soon")
+    await eventually(lambda: notes(receiver), bool)
+    monkeypatch.setattr(handed, "monotonic", lambda: float("inf"))
+    jobs.put("much later")
+    jobs.put(None)
+    await asyncio.to_thread(worker.join)
+    assert (await notes(receiver), mistakes.count) == ({"soon", "much later"}, 0)
+
+
+async def test_a_thread_gets_no_variable_of_the_handler_and_needs_no_garbage_collector(lane):
+    user, seen, threads = ContextVar("user", default=None), [], weakref.WeakSet()
+
+    def handler(*_):
+        user.set("handler")
+        with ThreadPoolExecutor() as pool:
+            seen.append(pool.submit(user.get).result())
+        (thread := threading.Thread(target=lambda: seen.append(user.get()))).start()
+        thread.join()
+        threads.update([thread, threading.current_thread()])
+
+    gc.disable()
+    try:
+        await apply(lane, handler)
+        await until(lambda: not threads)
+    finally:
+        gc.enable()
+    assert seen == [None, None]
 
 
 async def test_reads_and_other_databases_are_no_mistake(receiver, lane, other_dsns):

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
@@ -156,7 +157,7 @@ class Handlers(TransactionTestCase):
         self.assertRaises(NotAllowed, apply_sync, router, make_event())
         assert len(names()) == 1
 
-    def test_other_threads_keep_their_own_connection(self):
+    def test_other_threads_keep_their_own_connection_and_their_writes_are_noticed(self):
         seen = []
 
         def look():
@@ -170,6 +171,17 @@ class Handlers(TransactionTestCase):
 
         run(write)
         assert seen == [set()]
+
+        def pooled(_, event):
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(Thing.objects.create, name=event.event_id)
+                pool.submit(db.connections.close_all)
+
+        with self.assertWarnsRegex(HandlerWarning, f"checks.py:{pooled.__code__.co_firstlineno + 2}"):
+            apply_sync(pooled, make_event())
+        (router := Router()).on("*")(pooled)
+        self.assertRaises(NotAllowed, apply_sync, router, make_event())
+        assert len(names()) == 2
 
 
 class InsideATransaction(TestCase):

@@ -1,0 +1,116 @@
+"""Follow the work that a handler hands to a thread or to a pool, which do not pass on its context variables.
+
+Only `HANDED` is passed on. With the whole context, a thread would also get Django's lent connection and the
+application's own variables, and so behave differently than it does outside of a handler.
+"""
+
+from __future__ import annotations
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from functools import cache, wraps
+from itertools import takewhile
+from threading import Thread
+from time import monotonic
+from traceback import walk_stack
+from typing import TYPE_CHECKING, Any, Final
+
+from receiver.handler.threads import NAME
+from receiver.handler.transaction import CURRENT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import FrameType
+
+    from receiver.handler.mistakes import Mistake
+    from receiver.handler.transaction import Call
+
+HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default=None)
+"""Not a value of the thread: anyio's workers run each job in the context of its sender, and so without this mark."""
+
+THREAD_S: Final = 30.0
+"""A thread that outlives its call and runs for longer is taken for a worker of the application."""
+
+
+class Handed:
+    """One job of a pool, or all that a thread does. `lines` is the stack of the code that has handed it over."""
+
+    def __init__(self, call: Call, *, whole_thread: bool) -> None:
+        self.call = call
+        self.lines = lines_of(sys._getframe())  # noqa: SLF001 - documented
+        self._until = monotonic() + THREAD_S if whole_thread else None
+        self._held: set[Mistake] = set()
+
+    @property
+    def expired(self) -> bool:
+        """Whether its writes are no longer the handler's."""
+        return self._until is not None and self.call.dbapi.ended and monotonic() > self._until
+
+    def report(self, mistake: Mistake) -> None:
+        """Report a mistake. After the call, only a thread's end shows that it is no worker that serves others too."""
+        if self._until is not None and self.call.dbapi.ended:
+            self._held.add(mistake)
+        else:
+            self.call.report(mistake)
+
+    def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        """Call a function with this mark."""
+        token = HANDED.set(self)
+        try:
+            return function(*arguments, **options)
+        finally:
+            HANDED.reset(token)
+            for mistake in () if self.expired else tuple(self._held):
+                self.call.report(mistake)
+
+
+def lines_of(innermost: FrameType | None) -> list[str]:
+    """Return a stack as `file:number`, outermost call first, without the code that runs the event loop."""
+    stack = () if innermost is None else walk_stack(innermost)
+    inside = takewhile(lambda one: one[0].f_globals.get("__name__") != "asyncio.events", stack)
+    return [f"{frame.f_code.co_filename}:{number}" for frame, number in inside][::-1]
+
+
+@cache
+def watch_threads() -> None:
+    """Set the hooks, once for the process."""
+    submit, start = ThreadPoolExecutor.submit, Thread.start
+
+    @wraps(submit)
+    def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
+        # Python 3.14 has a subclass that pickles its jobs for other interpreters.
+        if (call := _running()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
+            arguments = (Handed(call, whole_thread=False).run, *arguments)
+        return submit(pool, *arguments, **options)
+
+    @wraps(start)
+    def start_marked(self: Thread) -> None:
+        if (call := _running()) is not None and self.name != NAME and self.ident is None:
+            # A pool starts its threads for whoever comes first, and they then serve everybody.
+            target = getattr(self, "_target", None)
+            if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
+                _mark(self, Handed(call, whole_thread=True))
+        start(self)
+
+    ThreadPoolExecutor.submit = submit_marked  # type: ignore[method-assign,assignment]
+    Thread.start = start_marked  # type: ignore[method-assign]
+
+
+def _running() -> Call | None:
+    call = CURRENT.get()
+    if call is None and (handed := HANDED.get()) is not None:
+        call = handed.call
+    return None if call is None or call.dbapi.ended else call
+
+
+def _mark(thread: Thread, handed: Handed) -> None:
+    run, members = thread.run, vars(thread)
+    own = {"run": run} if "run" in members else {}
+
+    def marked(*_: object) -> None:  # Sentry's hook passes the thread
+        del members["run"]  # it is a reference cycle
+        members.update(own)
+        handed.run(run)
+
+    members["run"] = marked
