@@ -75,7 +75,8 @@ def lines_of(innermost: FrameType | None) -> list[str]:
 @cache
 def watch_threads() -> None:
     """Set the hooks, once for the process."""
-    submit, start = ThreadPoolExecutor.submit, Thread.start
+    submit: Callable[..., Any] = ThreadPoolExecutor.submit
+    start = Thread.start
 
     @wraps(submit)
     def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
