@@ -17,6 +17,7 @@ CLASS_NAME_MAX: Final = 128
 
 _NAME: Final[Any] = vars(type)["__qualname__"]
 _TRACEBACK: Final[Any] = vars(BaseException)["__traceback__"]
+_DICT: Final[Any] = vars(BaseException)["__dict__"]
 _EXCEPTIONS: Final[Any] = vars(BaseExceptionGroup)["exceptions"]
 
 _PROJECT: Final = tuple(f"{Path(__file__).parents[2] / name}/" for name in ("orbit", "receiver"))
@@ -52,6 +53,12 @@ def members(error: BaseException) -> list[BaseException]:
         else:
             found.append(one)
     return found
+
+
+def notes_of(error: BaseException) -> list[object]:
+    """Return what was added with `add_note`."""
+    notes = dict.get(_DICT.__get__(error), "__notes__")
+    return notes if type(notes) is list else []
 
 
 def line_of(error: BaseException) -> str:

@@ -10,22 +10,26 @@ import sys
 from contextvars import Context, ContextVar, copy_context
 from datetime import datetime
 from functools import cache, cached_property, partial
+from inspect import iscoroutinefunction
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections
-from django.db.transaction import Atomic
+from django.db.transaction import Atomic, TransactionManagementError
 from django.db.utils import load_backend
 from pymysql.constants import FIELD_TYPE
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from orbit.sdk.usercode.functions import called
 from receiver.django.config import alias
 from receiver.django.outbox import NoTransaction
 from receiver.handler.call import AT_BEGIN
 from receiver.handler.dbapi import INSIDE, Cursor
-from receiver.handler.guard import NotAllowed
+from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.handler.threads import close_django_connections
 from receiver.handler.transaction import CURRENT
@@ -38,7 +42,13 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import Call
 
 _LOAN: Final[ContextVar[_Loan | None]] = ContextVar("receiver_loan", default=None)
-_NEEDS_ROLLBACK: Final = "the handler went on after an error of Django, or set_rollback(): put it into an atomic block"
+_INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
+_CAUGHT: Final = Advice(f"the handler went on after an error of Django: {_INNER_ATOMIC}")
+_NEEDS_ROLLBACK: Final = f"the handler went on after set_rollback() or an error of Django: {_INNER_ATOMIC}"
+_ASYNC_ATOMIC: Final = Advice(
+    "transaction.atomic does not work in async code: remove it, as a handler is atomic already, or use a plain def"
+)
+_ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
@@ -99,7 +109,9 @@ class _Loan:
         if "wrapper" not in vars(self):
             return
         if self.wrapper.needs_rollback:
-            self._call.dbapi.fail(self.wrapper.rollback_exc or NotAllowed(_NEEDS_ROLLBACK))
+            if (error := self.wrapper.rollback_exc) is not None and self._call.returned:
+                error.add_note(_CAUGHT)
+            self._call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
         if self.wrapper.run_on_commit:
             self._call.after_commit.append(partial(self.wrapper.context.run, _run_hooks, self.wrapper.run_on_commit))
 
@@ -111,7 +123,9 @@ def _run_hooks(hooks: Iterable[tuple[object, Callable[[], object], bool]]) -> No
     CURRENT.set(None)
     for _, function, robust in hooks:
         try:
-            function()
+            if isinstance(result := function(), CoroutineType):
+                result.close()
+                _log.error("on_commit callback failed", reason=f"{result.__qualname__}() has not run: {_ASYNC_HOOK}")
         except BaseException as error:  # noqa: BLE001 - the event is committed, and other events' functions must run
             _log.error("on_commit callback failed", reason=f"{class_name(error)} at {line_of(error)}", **details(error))
             if call is not None and isinstance(error, NoTransaction):
@@ -143,19 +157,35 @@ def _lent(original: type) -> type:
             return servers[self._application]
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
+            if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
+                self._dbapi.refuse(_ASYNC_HOOK)
             self.context = copy_context()
             # Django only knows its own savepoints, and not those of `transaction.session`.
             before = {one: one.rollbacks for one in INSIDE.get()}
 
-            def unless_undone() -> None:
-                if all(one.rollbacks == count for one, count in before.items()):
-                    func()
+            def unless_undone() -> object:
+                return func() if all(one.rollbacks == count for one, count in before.items()) else None
 
             super().on_commit(unless_undone if callable(func) else func, robust)
+
+        def savepoint(self) -> Any:
+            try:
+                return super().savepoint()
+            except SynchronousOnlyOperation as error:
+                error.add_note(_ASYNC_ATOMIC)
+                raise
+
+        def validate_no_broken_transaction(self) -> None:
+            try:
+                super().validate_no_broken_transaction()
+            except TransactionManagementError as error:
+                error.add_note(Advice(_NEEDS_ROLLBACK))
+                raise
 
         def savepoint_rollback(self, sid: str) -> None:
             # A block in which an error was caught ends without one, and Django undoes all of it without a word.
             if self.rollback_exc is not None and sys.exception() is None:
+                self.rollback_exc.add_note(_CAUGHT)
                 self._dbapi.fail(self.rollback_exc)
             self.rollback_exc = None
             super().savepoint_rollback(sid)

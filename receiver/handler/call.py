@@ -27,12 +27,13 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
+from orbit.runtime.exceptions import notes_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler.function import Function, NeedsThread, OnResult, unsuitable
-from receiver.handler.guard import NotAllowed
+from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.router import NoRoute, Router, line_of_router, route
 from receiver.handler.threads import in_thread
@@ -59,7 +60,7 @@ AT_BEGIN: Final[set[Callable[[Call], object]]] = set()
 CALLBACK_S: Final = 30.0
 """After so long, a callback is left to its thread, so that one that hangs does not stop the receiver."""
 
-_NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/receiver/handler/")
+_NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
 
 _log: Final = get_logger(__name__)
 
@@ -194,7 +195,7 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
     cause: Any = members(failure)[0]
     if is_a(cause, StatementError):
         cause = cause.orig
-    errno, reason = None, ""
+    errno, reason = None, next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
     if type(cause) in {NotAllowed, NoRoute}:
         reason = str(cause)
     elif type(cause) is StatementFailed:

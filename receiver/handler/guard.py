@@ -52,6 +52,12 @@ class NotAllowed(ValueError):
     """A handler may not do this. The message is a fixed text, without any part of a statement."""
 
 
+class Advice(str):
+    """A fixed text, as a note on a library's exception. It is the failure's reason, and a test's traceback has it."""
+
+    __slots__ = ()
+
+
 @dataclass(slots=True, eq=False)
 class Savepoint:
     """`unflushed` is as it was at the start. It is `shared` once a task or thread outside of it has written."""

@@ -129,7 +129,7 @@ class Call:
         self.dbapi = dbapi
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
-        self.strict = self.succeeded = False
+        self.strict = self.returned = self.succeeded = False
         self.at_end: list[Callable[[], object]] = []
         self.after_commit: list[Callable[[], object]] = []
         self.coroutines: list[CoroutineType[Any, Any, Any]] = []
@@ -197,6 +197,7 @@ class Call:
 
     async def end(self, *, returned: bool) -> Exception | None:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
+        self.returned = returned
         await self.dbapi.end()
         for coroutine in self.coroutines:
             if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ not in HARMLESS:

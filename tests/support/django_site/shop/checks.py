@@ -6,16 +6,24 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from uuid import UUID
 
+from asgiref.sync import async_to_sync, sync_to_async
 from django import db
 from django.db import IntegrityError, connection, transaction
 from django.db.models import F
 from django.test import TestCase, TransactionTestCase
 
+from orbit.mysql.dsn import DSN
+from orbit.mysql.lane import Lane
 from receiver import Router
 from receiver.django import outbox
+from receiver.django.config import dsn_of_tests
+from receiver.handler.call import Handler
 from receiver.handler.guard import NotAllowed
+from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.store import Store
 from receiver.outbox import task
 from receiver.testing import HandlerWarning, apply, apply_sync, make_event, submitted_sync
 from tests.support.django_site.shop.models import Booking, Order, Thing
@@ -47,6 +55,20 @@ def run(function):
         function(tx)
 
     return apply_sync(handler, make_event())
+
+
+def failure_of(handler):
+    """What a receiver would report. `apply` only raises the handler's own exception."""
+    dsn, event = DSN.parse(dsn_of_tests()), make_event()
+
+    async def store():
+        async with Lane(dsn, name="checks") as lane:
+            store = Store(lane, consumer_name="checks", queue_id=event.queue_id, on_result=Handler(handler))
+            await store.apply(event, budget_s=60)
+
+    with TestCase().assertRaises(HandlerFailed) as raised:
+        asyncio.run(store())
+    return raised.exception
 
 
 class Handlers(TransactionTestCase):
@@ -130,6 +152,26 @@ class Handlers(TransactionTestCase):
         self.assertRaises(NotAllowed, run, lambda _: (make("a"), connection.cursor().execute("COMMIT")))
         self.assertRaises(transaction.TransactionManagementError, run, lambda _: (make("a"), transaction.commit()))
         self.assertRaises(NotAllowed, apply_sync, forgotten, make_event())
+
+        def goes_on(*_):
+            caught(None)
+            make("second")
+
+        def in_bulk(*_):
+            with suppress(IntegrityError):
+                Thing.objects.bulk_create([Thing(name="twice"), Thing(name="twice")])
+
+        for handler in (lambda tx, _: caught(tx), lambda tx, _: transaction.atomic(caught)(tx), goes_on, in_bulk):
+            assert "inner transaction.atomic()" in failure_of(handler).reason
+        assert "atomic" not in failure_of(lambda *_: (make("not caught"), make("not caught"))).reason
+
+        @transaction.atomic
+        async def decorated(*_):
+            await Thing.objects.acreate(name="decorated")
+
+        failure = failure_of(decorated)
+        assert failure.line == f"{__file__}:{decorated.__wrapped__.__code__.co_firstlineno}"
+        assert "remove it" in failure.reason
         assert names() == set()
 
     def test_on_commit_runs_after_the_commit_on_djangos_own_connection(self):
@@ -146,6 +188,20 @@ class Handlers(TransactionTestCase):
         with self.assertLogs("receiver", "ERROR"):
             assert run(write) == "applied"
         assert (seen, names()) == ([({"before"}, False)], {"before", "after"})
+
+        async def later(name="never"):
+            await Thing.objects.acreate(name=name)
+
+        def register(callback, *_):
+            transaction.on_commit(callback)
+
+        for callback in (later, partial(later, "never"), sync_to_async(make)):
+            assert "async_to_sync" in failure_of(partial(register, callback)).reason
+        with self.assertLogs("receiver", "ERROR") as logs:
+            assert run(partial(register, lambda: later("hidden"))) == "applied"
+        assert "later() has not run" in str(vars(logs.records[0]))
+        run(partial(register, partial(async_to_sync(later), "wrapped")))
+        assert names() == {"before", "after", "wrapped"}
 
     def test_a_write_through_another_alias_is_noticed(self):
         def handler(_, event):
