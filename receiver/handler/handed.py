@@ -12,7 +12,6 @@ from contextvars import ContextVar
 from functools import cache, wraps
 from itertools import takewhile
 from threading import Thread
-from time import monotonic
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,36 +22,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-    from receiver.handler.mistakes import Mistake
     from receiver.handler.transaction import Call
 
 HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default=None)
 """Not a value of the thread: anyio's workers run each job in the context of its sender, and so without this mark."""
 
-THREAD_S: Final = 30.0
-"""A thread that outlives its call and runs for longer is taken for a worker of the application."""
-
 
 class Handed:
     """One job of a pool, or all that a thread does. `lines` is the stack of the code that has handed it over."""
 
-    def __init__(self, call: Call, *, whole_thread: bool) -> None:
+    def __init__(self, call: Call) -> None:
         self.call = call
         self.lines = lines_of(sys._getframe())  # noqa: SLF001 - documented
-        self._until = monotonic() + THREAD_S if whole_thread else None
-        self._held: set[Mistake] = set()
-
-    @property
-    def expired(self) -> bool:
-        """Whether its writes are no longer the handler's."""
-        return self._until is not None and self.call.dbapi.ended and monotonic() > self._until
-
-    def report(self, mistake: Mistake) -> None:
-        """Report a mistake. After the call, only a thread's end shows that it is no worker that serves others too."""
-        if self._until is not None and self.call.dbapi.ended:
-            self._held.add(mistake)
-        else:
-            self.call.report(mistake)
 
     def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
         """Call a function with this mark."""
@@ -61,8 +42,6 @@ class Handed:
             return function(*arguments, **options)
         finally:
             HANDED.reset(token)
-            for mistake in () if self.expired else tuple(self._held):
-                self.call.report(mistake)
 
 
 def lines_of(innermost: FrameType | None) -> list[str]:
@@ -82,7 +61,7 @@ def watch_threads() -> None:
     def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
         # Python 3.14 has a subclass that pickles its jobs for other interpreters.
         if (call := _running()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
-            arguments = (Handed(call, whole_thread=False).run, *arguments)
+            arguments = (Handed(call).run, *arguments)
         return submit(pool, *arguments, **options)
 
     @wraps(start)
@@ -91,7 +70,7 @@ def watch_threads() -> None:
             # A pool starts its threads for whoever comes first, and they then serve everybody.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
-                _mark(self, Handed(call, whole_thread=True))
+                _mark(self, Handed(call))
         start(self)
 
     ThreadPoolExecutor.submit = submit_marked  # type: ignore[method-assign,assignment]

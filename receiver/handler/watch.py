@@ -99,7 +99,7 @@ def _watch_django() -> None:
 def _check(cursor: Any, sql: str) -> None:
     """Look at a statement that another connection is about to send. In a strict call, raise NotAllowed instead."""
     call, handed = CURRENT.get(), None
-    if call is None and (handed := HANDED.get()) is not None and not handed.expired:
+    if call is None and (handed := HANDED.get()) is not None:
         call = handed.call
     if call is None or (call.mistakes.accept_outside_writes and not call.strict) or not writes(sql):
         return
@@ -120,7 +120,7 @@ def _check(cursor: Any, sql: str) -> None:
         call.dbapi.fail(refusal := NotAllowed(_OUTSIDE))
         if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost
             raise refusal
-    handed.report(Mistake(Kind.OUTSIDE_WRITE, _line(call, handed.lines)))
+    call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call, handed.lines)))
 
 
 def _line(call: Call, handed_at: Sequence[str] = ()) -> str:

@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta, timezone
-from queue import SimpleQueue
 
 import anyio.to_thread
 import pytest
@@ -24,7 +23,6 @@ from sqlalchemy.orm import sessionmaker
 
 from orbit.mysql.dsn import DSN
 from receiver import Receiver, Router, testing
-from receiver.handler import handed
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Kind, Mistakes
 from receiver.inbox.outcome import HandlerFailed
@@ -392,19 +390,6 @@ async def test_work_that_outlives_its_call_is_reported_and_not_refused(receiver,
     await until(lambda: mistakes.count == 1)
     await asyncio.to_thread(pool.shutdown)
     assert ([one.kind for one in mistakes.take()], await notes(receiver)) == ([Kind.OUTSIDE_WRITE], {"late"})
-
-
-async def test_a_worker_that_a_handler_has_started_is_no_mistake(receiver, lane, insert, monkeypatch):
-    jobs, mistakes = SimpleQueue(), Mistakes()
-    worker = threading.Thread(target=lambda: [insert(name) for name in iter(jobs.get, None)], daemon=True)
-    await apply(lane, routed(lambda *_: worker.start()), mistakes=mistakes)
-    jobs.put("soon")
-    await eventually(lambda: notes(receiver), bool)
-    monkeypatch.setattr(handed, "monotonic", lambda: float("inf"))
-    jobs.put("much later")
-    jobs.put(None)
-    await asyncio.to_thread(worker.join)
-    assert (await notes(receiver), mistakes.count) == ({"soon", "much later"}, 0)
 
 
 async def test_a_thread_gets_no_variable_of_the_handler_and_needs_no_garbage_collector(lane):
