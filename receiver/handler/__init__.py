@@ -5,6 +5,7 @@ router        a function for each type of task
 function      loads a function, and runs it on the event loop or in a thread
 threads       the thread of a plain function
 watch         notices forgotten awaits, and writes through other connections
+handed        follows the work that a handler hands to threads and pools
 transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
 dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 mistakes      what is wrong with a handler although its event is stored
