@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import ReplaySource
 from orbit.terminal.lines import printable
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from receiver.handler.function import OnResult
     from receiver.settings import ConsumeSettings, Settings
 
+_TWICE: Final = "a replay can then double your rows"
+
 
 async def before_replay(
     lane: Lane, settings: ConsumeSettings, subscription: Subscription, source: ReplaySource
@@ -32,13 +34,13 @@ async def before_replay(
         return
     given, usual = name_of_handler(settings.handler), await mistakes.usual_handler(lane, settings)
     if usual not in {None, given}:
-        say(printable(f"warning: the receiver last ran with the handler {usual}, but this replay uses {given}"))
+        _confirm(f"the receiver last ran with the handler {usual}, which never gets what is replayed with {given}")
     if spared := sorted({name for one in (await restores.notes(lane, settings.scope)).values() for name in one.spared}):
-        _confirm(f"some tables were created again, as by a restore, but not these: {', '.join(spared)}")
+        _confirm(f"some tables were created again, as by a restore, but not {', '.join(spared)}; {_TWICE}")
     earlier = (await names_of(lane, settings.scope, subscription)).others
     # What this name has acknowledged and lost, the other one has lost too.
     if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
-        _confirm(f"the receiver {other.name} has the same handler, which would get that receiver's results again")
+        _confirm(f"the receiver {other.name} has the same handler, and its results come again; {_TWICE}")
         await mistakes.note_twin(lane, settings, other)
 
 
@@ -52,7 +54,7 @@ async def before_reprocess(lane: Lane, settings: Settings, function: OnResult) -
 
 
 def _confirm(danger: str) -> None:
-    say(f"warning: {printable(danger)}; a replay can then double your rows")
+    say(f"warning: {printable(danger)}")
     if not all(one is not None and one.isatty() for one in (sys.stdin, sys.stderr)):
         return
     say("replay all the same? [y/N]")

@@ -102,7 +102,9 @@ def _as_typed(text: str) -> str:
     ):
         return text
     typed = f"python {program}" if program.endswith(".py receiver") else program
-    return re.sub(rf"(?:(?<=: )|(?<=`))receiver(?= (?:{'|'.join(group.commands)})\b)", lambda _: typed, text)
+    return re.sub(
+        rf"(: |`|RECEIVER_NAME=\S+ )receiver(?= (?:{'|'.join(group.commands)})\b)", lambda at: at[1] + typed, text
+    )
 
 
 def fail(message: str, code: int) -> NoReturn:

@@ -6,11 +6,12 @@ events have arrived. A refusal pauses the receiver, whose probe then makes the s
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from orbit.mysql.errors import Kind, NotCommitted, Stage
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.inbox import state
 from receiver.inbox.access import sql
@@ -60,6 +61,17 @@ class Admission:
         self._has_state = await state.usable(lane) is None
         self.names = await names.names_of(lane, self._settings.scope, subscription)
         await lane.read(self.tables.look, budget_s=state.CALL_S)
+        if self._has_state and self._settings.handler is not None:
+            await self._renew_note(lane)
+
+    async def _renew_note(self, lane: Lane | LanePool) -> None:
+        """After a whole restore, the note has the times from before it, and could not show the next one."""
+        scope = self._settings.scope
+        if noted := await lane.read(lambda tx: state.read(tx, scope, IN_USE), budget_s=state.CALL_S):
+            self.tables.use_noted(noted)
+            if value := self.tables.to_note(noted):
+                with suppress(NotCommitted, CommitUnconfirmed):  # the first event writes it too
+                    await lane.run(lambda tx: state.write(tx, scope, IN_USE, value), budget_s=state.CALL_S)
 
     @property
     def spared(self) -> list[str]:

@@ -70,7 +70,7 @@ class _Table:
 
 
 class _Note(msgspec.Struct, frozen=True):
-    """The time of creation and the definition of each table that was in use when an event was last stored."""
+    """The time of creation and the definition of each table in use, as a receiver or a replay last saw them."""
 
     server: str = ""
     tables: dict[str, tuple[str, str]] = {}
@@ -111,12 +111,17 @@ class Tables:
             one.recreated = accepted.get(name) != one.created
         return sorted(name for name, one in found.items() if one.recreated and name.upper() in self._used)
 
+    def use_noted(self, noted: str | None) -> bool:
+        """Also watch the tables in a value of IN_USE, which other processes have written to. Return if any is new."""
+        unused = {name.upper() for name in _Note.of(noted).tables} - self._used
+        self._used |= unused
+        return bool(unused)
+
     def to_note(self, noted: str | None) -> str | None:
         """Return the next value of IN_USE, or None if it stays. One that shows a partial restore stays for a person."""
-        then = _Note.of(noted)
-        if unused := {name.upper() for name in then.tables} - self._used:
-            self._used |= unused
+        if self.use_noted(noted):
             return None  # the next look includes them
+        then = _Note.of(noted)
         used = sorted(name for name in self._known if name.upper() in self._used)[:_NOTED_MOST]
         now = _Note(self._server, {name: (self._known[name].created, self._known[name].definition) for name in used})
         return None if now == then or then.spared(now) else msgspec.json.encode(now).decode()
@@ -159,7 +164,7 @@ async def declare_over(transaction: Transaction, scope: Mapping[str, str]) -> No
 
 
 async def spared_since_note(transaction: Transaction, scope: Mapping[str, str]) -> list[str]:
-    """If only some tables were created again since an event was last stored, return the others."""
+    """If only some tables were created again since the note was written, return the others."""
     then = _Note.of(await state.read(transaction, scope, IN_USE))
     rows = await transaction.fetch(_NAMED, {"names": sorted(then.tables)}) if then.tables else []
     times = {name: at for _, name, at in rows if name in then.tables and then.tables[name][0] != at}

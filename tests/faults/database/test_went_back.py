@@ -217,7 +217,7 @@ async def test_a_dump_of_only_some_tables_is_reported_although_no_receiver_ran(r
         await results(1)  # storing does not make it forget
     assert f"not these: {left_out}" in await problems(variables)
     (status, replayed) = await ran("status", "replay --missing", variables=variables)
-    assert (status.code, "not these" in replayed.said[0]) == (1, True)
+    assert (status.code, f"but not {left_out}" in replayed.said[0]) == (1, True)
     assert [one.code for one in await ran("status", "dismiss", "status", variables=variables)] == [1, 0, 0]
 
 
@@ -235,6 +235,14 @@ async def test_a_whole_dump_and_a_migration_beside_a_stopped_receiver_raise_no_a
     await receiver.sql("ALTER TABLE orders ADD COLUMN note TEXT, ALGORITHM=COPY")
     assert ("warning" in str(replayed.said), await problems(variables)) == (False, "")
     assert await orders(dsn) == dict.fromkeys(tasks, 1)
+
+    # A replay that has nothing to store also learns of a whole restore, so that a later partial one shows.
+    now = await asyncio.to_thread(dump, dsn)
+    for table, rows in now.items():
+        await asyncio.to_thread(load_table, dsn, table, rows)
+    await ran("replay --missing", variables=variables)
+    await asyncio.to_thread(load_table, dsn, "orders", now["orders"][:1])
+    assert "not these: receiver_inbox" in await problems(variables)
 
 
 async def test_a_restore_that_was_noticed_too_late_is_reported_beyond_a_restart(receiver, variables, results):
