@@ -31,7 +31,8 @@ _TEXTS: Final = {
         "Your handler writes through another connection",
         (
             "These rows do not commit with the result, so they can be doubled. Write them through `transaction`,"
-            f' or with Django, install the app "receiver.django". If it is intended, set {ACCEPT_VARIABLE}=1.'
+            ' or with Django, install the app "receiver.django" and start threads only with sync_to_async.'
+            f" If it is intended, set {ACCEPT_VARIABLE}=1."
         ),
     ),
     Kind.LATE_WRITE: (

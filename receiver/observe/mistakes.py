@@ -40,7 +40,7 @@ _NONE: Final = ""
 """In place of the line, once a name that had a handler has run without it."""
 _SAME_LINE: Final = sql(
     f"SELECT consumer_name FROM receiver_state WHERE queue_id = $queue_id AND name = '{_LINE}' AND value = $line"  # noqa: S608
-    " AND consumer_name NOT IN ($names) LIMIT 1"
+    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 1"
 )
 
 _log: Final = get_logger(__name__)

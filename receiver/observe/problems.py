@@ -183,7 +183,8 @@ def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
             title=f"Tables were created again, as by a restore, but not these: {', '.join(spared)}",
             advice="If a restore is running, wait for its end. If it is over, it has left out tables, or results"
             " were stored in the middle of it. Your rows can then be doubled or missing: stop all receivers, and load"
-            " the dump again, with all tables. If there was no restore, restart the receiver and run:",
+            " the dump again, with all tables. If there was no restore, or you have repaired your rows with"
+            " `receiver reprocess`, restart the receiver and run:",
             command="receiver dismiss",
             section="ReceiverEventsMissing",
             urgent=True,

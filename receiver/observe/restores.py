@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
 
 _PREFIX: Final = "restore:"
 _MOST: Final = 100
@@ -50,7 +51,8 @@ class Witness:
     """Keeps the note of one process."""
 
     def __init__(self, lanes: LanePool, scope: Mapping[str, str]) -> None:
-        self._write = partial(state.write, scope=scope, name=_PREFIX + new_id())
+        self._scope = scope
+        self._name = _PREFIX + new_id()
         self._lanes = lanes
         self._last = Seen([], [])
         self.replayed = False
@@ -62,6 +64,10 @@ class Witness:
             value = msgspec.json.encode(seen).decode() if any(seen) else ""
             await if_migrated(self._lanes.run(partial(self._write, value=value), budget_s=state.CALL_S))
             self._last = seen
+
+    async def _write(self, transaction: Transaction, value: str) -> None:
+        if await state.read(transaction, self._scope, self._name) != value:
+            await state.write(transaction, self._scope, self._name, value)
 
 
 async def notes(lane: Lane | LanePool, scope: Mapping[str, str]) -> dict[str, Seen]:

@@ -236,7 +236,11 @@ async def test_a_whole_dump_and_a_migration_beside_a_stopped_receiver_raise_no_a
     assert ("warning" in str(replayed.said), await problems(variables)) == (False, "")
     assert await orders(dsn) == dict.fromkeys(tasks, 1)
 
-    # A replay that has nothing to store also learns of a whole restore, so that a later partial one shows.
+    # A replay that has nothing to store also learns of a whole restore, so that a later partial one shows. The note
+    # also has a table that was renamed since.
+    renamed = "JSON_SET(value, '$.tables.former', JSON_ARRAY('', ''))"
+    assert await receiver.sql("SELECT 1 FROM receiver_state WHERE name = 'tables_in_use'")
+    await receiver.sql(f"UPDATE receiver_state SET value = {renamed} WHERE name = 'tables_in_use'")
     now = await asyncio.to_thread(dump, dsn)
     for table, rows in now.items():
         await asyncio.to_thread(load_table, dsn, table, rows)
