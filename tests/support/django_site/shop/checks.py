@@ -158,8 +158,9 @@ class Handlers(TransactionTestCase):
             make("second")
 
         def in_bulk(*_):
+            # With one batch, newer Django sends one statement without a block, so its error undoes nothing else.
             with suppress(IntegrityError):
-                Thing.objects.bulk_create([Thing(name="twice"), Thing(name="twice")])
+                Thing.objects.bulk_create([Thing(name="twice"), Thing(name="twice")], batch_size=1)
 
         for handler in (lambda tx, _: caught(tx), lambda tx, _: transaction.atomic(caught)(tx), goes_on, in_bulk):
             assert "inner transaction.atomic()" in failure_of(handler).reason
