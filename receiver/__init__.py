@@ -5,7 +5,8 @@ service, testing    the receiver as a library, and the tests of handlers
 commands/           the commands other than init, demo and consume
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems and the page
-repair/             replay, reprocess, verify and prune
+repair/             reprocess, verify and prune
+restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 outbox/             the tasks that an application commits, and the relay that submits them
@@ -14,7 +15,7 @@ settings            the environment variables
 handler/            the user's function, and the SQLAlchemy objects that it gets
 inbox/              the schema, the one transaction over the inbox and the views, and the queue in front of it
 
-Each imports only what stands below it, but `observe` and `repair` also use each other.
+Each imports only what stands below it.
 It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. In `orbit`, only the launcher loads it.
 """
 

@@ -39,6 +39,7 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
+from orbit.sdk.usercode.named import is_named
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
@@ -50,6 +51,7 @@ DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 
 DEFAULT_NAME: Final = "task-result-view"
+UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4
 """So many transactions run at once, if there are enough connections."""
@@ -83,6 +85,8 @@ class ConsumeSettings(Settings):
     subscription_id: str
     """Empty if it is not configured, until `subscribe.located` has asked Orbit."""
     handler: OnResult | None = None
+    handler_name: str = ""
+    """`package.module:name` of the handler, or UNNAMED. It is empty without a handler."""
     auto_replay: bool | None = None
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
@@ -136,7 +140,8 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         url=settings.url,
         credentials=settings.credentials,
         subscription_id=_subscription_id(variables),
-        handler=_handler(variables),
+        handler=(handler := _handler(variables)),
+        handler_name=_name_of(handler, variables),
         auto_replay=_auto_replay(variables),
         mistakes=load_mistakes(variables),
         allowance=_allowance(variables),
@@ -171,7 +176,8 @@ def from_arguments(
         if url is not None:
             Endpoint.parse(url, source="url")
         return ConsumeSettings(
-            handler=_handler(variables) if handler is None else check_handler(handler),
+            handler=(handler := _handler(variables) if handler is None else check_handler(handler)),
+            handler_name=_name_of(handler, variables),
             auto_replay=_auto_replay(variables),
             mistakes=load_mistakes(variables),
             allowance=_allowance(variables)
@@ -247,6 +253,13 @@ def _url(variables: Mapping[str, str]) -> str:
 def _handler(variables: Mapping[str, str]) -> OnResult | None:
     name = Environment(variables).optional(VARIABLE)
     return None if name is None else load_handler(name)
+
+
+def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
+    """A name only counts if it leads to the handler: functions that share a decorator can share their own name."""
+    own = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix("__main__")
+    names = (name for name in (Environment(variables).optional(VARIABLE), own) if name and is_named(handler, name))
+    return "" if handler is None else next(names, UNNAMED)
 
 
 def _auto_replay(variables: Mapping[str, str]) -> bool | None:

@@ -14,7 +14,7 @@ from bench.orbit import running_orbit
 from bench.receiver import running_receiver
 from orbit.mysql.lane import Lane
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.repair.loss.check import LossCheck
+from receiver.restore.loss import LossCheck
 from receiver.settings import DEFAULT_NAME
 
 if TYPE_CHECKING:

@@ -79,8 +79,6 @@ class Transaction:
         self._as_application = False
         self.ran_application = False
         """Whether it has run a user's statement, which can leave what no ROLLBACK removes, such as a named lock."""
-        self.written: set[str] = set()
-        """The tables to which a user's statements have written, in upper case. Their sender notes them."""
         self._began = False
         self._sending = False
         self._ended = False

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import signal
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from orbit.sdk import ReplaySource
+from orbit.sdk.usercode.named import is_named
 from orbit.terminal.lines import printable
 from receiver.commands.run import FAILURE, fail, say
-from receiver.handler.call import name_of_handler
-from receiver.observe import mistakes, restores
+from receiver.handler.mistakes import Kind
+from receiver.observe import mistakes
+from receiver.settings import UNNAMED
 from receiver.setup.names import names_of
 
 if TYPE_CHECKING:
@@ -21,8 +23,6 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
     from receiver.handler.function import OnResult
     from receiver.settings import ConsumeSettings, Settings
-
-_TWICE: Final = "a replay can then double your rows"
 
 
 async def before_replay(
@@ -32,21 +32,19 @@ async def before_replay(
     if settings.handler is None:
         await mistakes.note_handler(lane, settings, ())
         return
-    given, usual = name_of_handler(settings.handler), await mistakes.usual_handler(lane, settings)
-    if usual not in {None, given}:
-        _confirm(f"the receiver last ran with the handler {usual}, which never gets what is replayed with {given}")
-    if spared := sorted({name for one in (await restores.notes(lane, settings.scope)).values() for name in one.spared}):
-        _confirm(f"some tables were created again, as by a restore, but not {', '.join(spared)}; {_TWICE}")
+    usual = await mistakes.usual_handler(lane, settings)
+    if usual and usual != UNNAMED and not is_named(settings.handler, usual):
+        _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
     earlier = (await names_of(lane, settings.scope, subscription)).others
     # What this name has acknowledged and lost, the other one has lost too.
     if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
-        _confirm(f"the receiver {other.name} has the same handler, and its results come again; {_TWICE}")
-        await mistakes.note_twin(lane, settings, other)
+        _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
+        await mistakes.note(lane, settings, Kind.SAME_HANDLER, other)
 
 
 async def before_reprocess(lane: Lane, settings: Settings, function: OnResult) -> None:
     """Raises NotCommitted. Safe to cancel."""
-    if name_of_handler(function) == await mistakes.usual_handler(lane, settings):
+    if is_named(function, await mistakes.usual_handler(lane, settings) or ""):
         say(
             "warning: this is the receiver's own handler, which has had these results before; if it inserts rows or"
             " adds to a number, that is done a second time"

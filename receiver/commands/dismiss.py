@@ -13,8 +13,8 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
-from receiver.observe import mistakes, restores
-from receiver.repair.loss.gone import Gone
+from receiver.observe import mistakes
+from receiver.restore.gone import Gone
 from receiver.settings import load_consume
 
 if TYPE_CHECKING:
@@ -26,9 +26,8 @@ if TYPE_CHECKING:
 async def dismiss(settings: ConsumeSettings) -> None:
     """Stop reporting the handler's past mistakes, and lost results.
 
-    Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost results
-    that Orbit no longer has, and a restore of only some tables, because your rows may be doubled or missing. What
-    happens again is reported again.
+    Until you run this, `receiver status` reports a write that was not part of its event's transaction, and lost
+    results that Orbit no longer has, because your rows may be doubled or missing. What happens again is reported again.
     """
     configure_logging("WARNING")
     async with (
@@ -37,9 +36,8 @@ async def dismiss(settings: ConsumeSettings) -> None:
     ):
         gone = await Gone(client, lane, settings.scope, settings.subscription_id).dismiss()
         found = await mistakes.dismiss(lane, settings)
-        notes = await restores.forget(lane, settings.scope, also_partial=True)
     if gone:
         say(f"at least {len(gone)} lost results")
     for one in found:
         say(printable(one.mistake.title))
-    write_lines(f"dismissed={len(found) + bool(gone) + notes}")
+    write_lines(f"dismissed={len(found) + bool(gone)}")

@@ -25,6 +25,7 @@ from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.observe.problems import NO_QUARANTINE
+from receiver.restore.fence import CREATE, UNFENCED, is_paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
 from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
@@ -191,7 +192,8 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                     return
             else:
                 yield untested if skipped else Check(state=State.OK, check=name)
-        for detail, todo in await lane.read(_warnings, budget_s=CALL_S):
+        unfenced = [(UNFENCED, CREATE)] if await is_paused(lane, scope) is None else []
+        for detail, todo in await lane.read(_warnings, budget_s=CALL_S) + unfenced:
             yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
         async for found in _outbox(lane, settings if subscribed else None):
             yield found

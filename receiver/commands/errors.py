@@ -15,6 +15,7 @@ from receiver.consume.demo import DemoFailed
 from receiver.consume.run import SubscriptionRefused
 from receiver.inbox.look import TooLarge
 from receiver.repair import RepairRefused
+from receiver.restore.replay import ReplayRefused
 from receiver.settings import DSN_VARIABLE
 from receiver.setup.binding import BindingRefused
 from receiver.setup.install import InstallRefused
@@ -28,6 +29,7 @@ EXPECTED: Final = (
     InstallRefused,
     MigrationRefused,
     RepairRefused,
+    ReplayRefused,
     BindingRefused,
     DatabaseRefused,
     SubscriptionRefused,

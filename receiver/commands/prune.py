@@ -17,10 +17,10 @@ from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
 from receiver.outbox.rows import Outbox
-from receiver.repair.loss.gone import Gone
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.verify.reading import Reader
+from receiver.restore.gone import Gone
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure
 from receiver.setup.startup import check_again
 

@@ -42,7 +42,7 @@ from receiver.observe.backlog import PAGE, cause_of, deliveries_in, tried_delive
 from receiver.quarantine.refusal import KEPT, Refused, different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
-from receiver.repair.loss.frozen import frozen
+from receiver.restore.frozen import frozen
 from receiver.settings import load, load_consume
 from receiver.setup.binding import check_binding
 from receiver.setup.names import names_of
@@ -148,8 +148,8 @@ async def retry(
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
-        store, rows = Store(lane, **settings.for_store), Quarantine(lane, **settings.scope)
-        store.earlier_names = (await names_of(lane, settings.scope, subscription)).others
+        names, rows = await names_of(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
+        store = Store(lane, **settings.for_store, earlier_names=lambda: names.others)
         entries = [] if delivery_ids else reversed(await rows.entries())
         states = await rows.states(delivery_ids) | {one.delivery_id: one.state for one in entries}
         states |= dict.fromkeys(await discards_of_orbit(_with(State.OPEN, states)), State.DISCARDED)

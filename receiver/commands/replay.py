@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -25,14 +24,13 @@ from orbit.terminal.ids import IdArgument
 from receiver.commands.dangers import before_replay
 from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_located, run, say
 from receiver.consume.run import find_subscription
-from receiver.inbox import state
-from receiver.observe import restores
-from receiver.repair.loss.gone import Gone
-from receiver.repair.replay import Replayed, Selection, replaying
+from receiver.restore.fence import Fence
+from receiver.restore.gone import Gone
+from receiver.restore.replay import Replayed, Selection, replaying
 from receiver.settings import warn_of_exposure
+from receiver.setup.admission import Admission
 from receiver.setup.binding import BindingRefused, bind, check_binding
 from receiver.setup.probe import Probe
-from receiver.setup.recreated import declare_over
 from receiver.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
@@ -119,9 +117,12 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
+        admission = Admission(settings, (fence := Fence(settings)).check)
+        await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await before_replay(lane, settings, subscription, selections[0].source)
-        work = await stack.enter_async_context(replaying(client, settings))
+            await fence.resume(lane)
+        work = await stack.enter_async_context(replaying(client, settings, admission))
         pages = {}
         for selection in selections:
             try:
@@ -139,9 +140,6 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
                     say("this Orbit cannot record results from before the subscription: replay again after a restore")
             if await Gone(client, lane, settings.scope, settings.subscription_id).note():
                 say("some lost results cannot be replayed, because Orbit has removed them; see: receiver status")
-            if await state.usable(lane) is None:
-                await lane.run(partial(declare_over, scope=settings.scope), budget_s=state.CALL_S)
-                await restores.forget(lane, settings.scope)
     source, since, task_id = selections[0]
     if source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")

@@ -26,13 +26,13 @@ from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
-from receiver.observe import restores
 from receiver.observe.backlog import discarded_in_orbit, read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.loss.check import LossCheck, NodeTooOld
+from receiver.restore.fence import is_paused
+from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.settings import load_consume
 from receiver.setup.startup import look_at_quarantine
 
@@ -49,7 +49,7 @@ DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 STORING: Final = "storing"
 MISTAKES: Final = "mistakes"
-RESTORES: Final = "restores"
+PAUSED: Final = "paused"
 OUTBOX: Final = "outbox"
 
 T = TypeVar("T")
@@ -144,7 +144,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         gone=coverage.get("gone_at_least", 0),
         storing=found.pop(STORING, False),
         mistakes=found.pop(MISTAKES, ()),
-        restores=found.pop(RESTORES, ()),
+        paused=found.pop(PAUSED, False),
         outbox=outbox,
     )
     silent = [
@@ -214,7 +214,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
             return f"there is no table {table}; run `receiver init`"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
     found[MISTAKES] = await recorded(lane, settings)
-    found[RESTORES] = (await restores.notes(lane, settings.scope)).values()
+    found[PAUSED] = bool(await is_paused(lane, settings.scope))
     found[OUTBOX] = await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary()
     found["quarantined"] = None
     if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):

@@ -17,12 +17,12 @@ from receiver.commands.looking import discards_of_orbit
 from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.outbox.rows import Outbox
-from receiver.repair.loss.check import LossCheck
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.outbox import lost_tasks
 from receiver.repair.verify.platform import compare
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
+from receiver.restore.loss import LossCheck
 from receiver.settings import load_dsn, warn_of_exposure
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED, discarded_in_orbit
-from receiver.repair.loss.frozen import frozen
+from receiver.restore.frozen import frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.backoff import reconnect_delay
@@ -23,22 +24,22 @@ from receiver.handler.router import has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
-from receiver.observe import restores
 from receiver.observe.mistakes import note_handler, record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.loss.check import LossCheck
-from receiver.repair.loss.watch import LossWatch
-from receiver.repair.replay import replay_missing
 from receiver.repair.verify.examine import consistent
 from receiver.repair.verify.rules import Scope
-from receiver.setup.admission import Admission, Refusal
-from receiver.setup.binding import admit, bind, check_binding
+from receiver.restore.fence import Fence
+from receiver.restore.loss import LossCheck
+from receiver.restore.recovery import Recovery
+from receiver.restore.watch import LossWatch
+from receiver.setup.admission import Admission
+from receiver.setup.binding import bind
 from receiver.setup.probe import Probe
-from receiver.setup.startup import CALL_S, check_handler_tables
+from receiver.setup.startup import check_handler_tables
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
@@ -95,21 +96,23 @@ async def consume(
     platform or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
+    admission = Admission(settings, (fence := Fence(settings)).check)
+    hosts = Hosts(dsn.hosts, admit=admission.admit_connection)
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
-        LanePool(dsn, transactions, name="receiver", allowance=allowance) as lanes,
-        Lane(dsn, name="receiver-probe", hosts=lanes.hosts, allowance=allowance) as probing,
-        Lane(dsn, name="receiver-quarantine", hosts=lanes.hosts, allowance=allowance) as keeping,
+        LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
+        Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probing,
+        Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as keeping,
         AsyncExitStack() as stack,
     ):
-        probe = Probe(probing, **settings.for_store)
-        store = Store(lanes, **settings.for_store)
+        probe = Probe(probing, **admission.for_store)
+        store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
         queue = InboxQueue(store, transactions, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
         await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
-        tally, admission = Tally(), Admission(settings)
+        tally = Tally()
         handler = DeliveryHandler(
             queue, tally, keeper.keep, name=settings.consumer_name, subscription_id=settings.subscription_id
         )
@@ -125,13 +128,9 @@ async def consume(
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         relay = Relay(client, lanes, check.gone.removed_until, shutdown.drain)
-        witness = restores.Witness(lanes, settings.scope)
-        loss = LossWatch(
-            check,
-            lanes,
-            partial(_repair, client, lanes, settings, admission, witness) if settings.repairs else None,
-            partial(_pause_if_refused, admission, lanes, queue.health, witness),
-        )
+        tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
+        recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
+        loss = LossWatch(check, lanes, recovery.replay_missing if settings.repairs else None, recovery.before_check)
         stack.push_async_callback(loss.close)
         monitor = Monitor(
             loss=loss,
@@ -152,9 +151,7 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        checked = await shutdown.unless(_check_both(client, settings, probe, admission, lanes))
-        for one in (store, probe.store):
-            admission.govern(one)
+        checked = await shutdown.unless(_check_both(client, settings, probe, admission))
         if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -171,7 +168,8 @@ async def consume(
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe)
                 mistakes = record(settings.mistakes, lanes, settings.scope)
-                watches = [outages, early.run(), mistakes, relay.run(), allowance.close_spare()]
+                raising = fence.follow_storing(lanes)
+                watches = [outages, early.run(), mistakes, relay.run(), raising, allowance.close_spare()]
                 await _run(consumer, relay, watches, shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
@@ -223,63 +221,18 @@ async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(delay_s)
 
 
-async def _check_both(
-    client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, lanes: LanePool
-) -> None:
+async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission) -> None:
     subscription = await _reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
-    if binding := await _reach_orbit(partial(bind, client, probe.lane, settings, subscription)):
-        # A lane connects again without an outage, so each connection is checked.
-        lanes.hosts.admit = partial(admit, binding, settings)
-    await admission.prepare(probe.lane, subscription)
-    await note_handler(probe.lane, settings, admission.names.others)
-    await restores.forget(probe.lane, settings.scope)  # a start says that the restore is over
-    if not admission.names.others and (names := await probe.other_names()):
+    binding = await _reach_orbit(partial(bind, client, probe.lane, settings, subscription))
+    await admission.prepare(probe.lane, subscription, binding)
+    await note_handler(probe.lane, settings, admission.earlier_names)
+    if not admission.earlier_names and (names := await probe.other_names()):
         # A new purpose is fine. But with a forgotten or misspelled name, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
-
-
-async def _repair(  # noqa: PLR0917 - all but the last are bound once
-    client: OrbitClient,
-    lanes: LanePool,
-    settings: ConsumeSettings,
-    admission: Admission,
-    witness: restores.Witness,
-    complete_at: float | None,
-) -> None:
-    # The subscription may have been bound to another receiver since the start.
-    await check_binding(client, lanes, settings)
-    if settings.handler is None:
-        # Only our two tables matter, and their rows tell when both have gone back completely.
-        await lanes.read(admission.tables.look, budget_s=CALL_S)
-        scope = Scope(**settings.scope)
-        if admission.tables.recreated() and not await consistent(settings.dsn, scope, settings.allowance):
-            todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
-            _log.warning("replay waits for a restore", todo=todo)
-            return
-        admission.tables.accept()
-    elif complete_at is not None and await lanes.read(
-        partial(admission.tables.same_server, since=complete_at), budget_s=CALL_S
-    ):
-        # Somebody has removed rows, and may not have finished.
-        witness.replayed = True
-        await witness.note(admission.recreated, admission.spared)
-        _log.error("replay under a possible restore", command="receiver status")
-    await replay_missing(client, settings, admission)
-
-
-async def _pause_if_refused(admission: Admission, lanes: LanePool, health: Health, witness: restores.Witness) -> None:
-    """Without events, nothing else would notice it. Raises NotCommitted."""
-    try:
-        await lanes.read(admission.check, budget_s=CALL_S)
-    except Refusal as refusal:
-        health.failed(refusal)
-        await witness.note(admission.recreated, admission.spared)
-        raise
-    await witness.note(admission.recreated, admission.spared)
 
 
 async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:

@@ -22,7 +22,7 @@ class Kind(StrEnum):
     OUTSIDE_WRITE = "outside_write"
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
-    SECOND_NAME = "second_name"
+    SAME_HANDLER = "same_handler"
     LEFT_OUT = "left_out"
 
 
@@ -43,7 +43,7 @@ _TEXTS: Final = {
         "Your handler calls outbox.submit after its COMMIT,",
         "The result is stored without this task. Call outbox.submit in the handler itself, and not in on_commit.",
     ),
-    Kind.SECOND_NAME: (
+    Kind.SAME_HANDLER: (
         "A receiver with another name, on the same queue and database, also uses your handler",
         (
             "Each name gets every result, so the handler writes its rows twice. Instances of one receiver need the same"

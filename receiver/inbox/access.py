@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted, StatementFailed
 from orbit.mysql.statement import Parameter, Statement
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | N
     """Return None if a table of `receiver migrate` does not exist, `or_denied` to the account."""
     try:
         return await reading
-    except NotCommitted as error:
+    except (NotCommitted, StatementFailed) as error:
         if error.errno == NO_SUCH_TABLE or (or_denied and error.errno == TABLE_DENIED):
             return None
         raise

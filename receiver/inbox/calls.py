@@ -45,7 +45,7 @@ SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
 
 _WHO: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
-UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
+_UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
 _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is not ours
@@ -183,7 +183,7 @@ class Calls:
         ((other_id, other_server),) = await other.fetch(_WHO)
         if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
             return True
-        ((_, uptime_s),) = await other.fetch(UPTIME)
+        ((_, uptime_s),) = await other.fetch(_UPTIME)
         if other_server != server or int(uptime_s) < self._now() - self._since:
             return False
         for found, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):

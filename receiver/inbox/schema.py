@@ -131,6 +131,17 @@ receiver_outbox: Final = Table(
     **_OPTIONS,
 )
 
+receiver_fence: Final = Table(
+    "0_receiver_fence",
+    metadata,
+    _consumer_name(comment="接收用途的固定名称，与本库其他表一致"),
+    _id("queue_id", primary_key=True, comment="接收用途所属队列的标识"),
+    _time("raised_at", comment="运行中的接收方不断推进的时间，只有恢复备份才会使它倒退"),
+    Column("paused", TINYINT(1), nullable=False, comment="1 表示接收方发现时间倒退而暂停，等待有人确认恢复结束"),
+    comment="Result Inbox, version 5",
+    **_OPTIONS,
+)
+
 SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
 """The expected shapes of the two tables that a receiver cannot work without."""
 
@@ -142,6 +153,9 @@ STATE_SHAPE: Final = {receiver_state.name: expected_shape(receiver_state)}
 
 OUTBOX_SHAPE: Final = {receiver_outbox.name: expected_shape(receiver_outbox)}
 """The expected shape of the outbox. Only applications that submit tasks through it need this table."""
+
+FENCE_SHAPE: Final = {receiver_fence.name: expected_shape(receiver_fence)}
+"""The expected shape of the fence. Without this table, a running receiver does not notice a restore."""
 
 PLATFORM_TABLES: Final = frozenset(
     {

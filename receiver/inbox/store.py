@@ -70,12 +70,19 @@ class Store:
     """
 
     def __init__(
-        self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, on_result: OnResult | None = None
+        self,
+        lane: Lane | LanePool,
+        *,
+        consumer_name: str,
+        queue_id: str,
+        on_result: OnResult | None = None,
+        admit: Callable[[Transaction, list[Event]], Awaitable[Mapping[str, Exception]]] | None = None,
+        earlier_names: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._lane = lane
         self.on_result = on_result
-        self.admit: Callable[[Transaction, list[Event]], Awaitable[Mapping[str, Exception]]] | None = None
-        self.earlier_names: Sequence[str] = ()
+        self._admit = admit
+        self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         # For how many more groups duplicates, and stale events, are expected.
         self._looks = self._compares = 0
@@ -183,8 +190,8 @@ class Store:
             self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
         handled: dict[str, Verdict] = {}
-        if newer and calls is not None and self.earlier_names:
-            earlier = {"names": self.earlier_names, "queue_id": self.scope["queue_id"]}
+        if newer and calls is not None and (names := self._earlier_names()):
+            earlier = {"names": names, "queue_id": self.scope["queue_id"]}
             handled = await self._not_newer(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
             newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
         if newer:
@@ -192,7 +199,7 @@ class Store:
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
             await calls.call(transaction, events)
-        if self.admit is not None and (refused := await self.admit(transaction, events)):
+        if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
         return older | handled | {event.event_id: _FIRST for event in events}
 

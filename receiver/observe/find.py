@@ -11,7 +11,7 @@ from orbit.sdk import OrbitError
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.look import TooLarge
 from receiver.observe.backlog import tried_deliveries
-from receiver.repair.loss.frozen import frozen
+from receiver.restore.frozen import frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

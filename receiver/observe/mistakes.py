@@ -12,7 +12,7 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
-from receiver.handler.call import line_of_handler, name_of_handler
+from orbit.sdk.usercode.named import is_named
 from receiver.handler.mistakes import Kind, Mistake
 from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated, sql
@@ -34,13 +34,11 @@ PAUSE_S: Final = 1.0
 """A handler can make a mistake for every event, so they are written at most this often."""
 
 _PREFIX: Final = "mistake:"
-_LINE: Final = "handler_line"
-_NAME: Final = "handler_name"
-_NONE: Final = ""
-"""In place of the line, once a name that had a handler has run without it."""
-_SAME_LINE: Final = sql(
-    f"SELECT consumer_name FROM receiver_state WHERE queue_id = $queue_id AND name = '{_LINE}' AND value = $line"  # noqa: S608
-    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 1"
+_HANDLER: Final = "configured_handler"
+"""The `handler_name` with which a receiver has last started. It is empty once the receiver has run without one."""
+_OTHERS: Final = sql(
+    "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
+    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
 )
 
 _log: Final = get_logger(__name__)
@@ -72,63 +70,42 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
 
 
 async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
-    """Remember where the handler is defined, before events are stored.
+    """Remember with which handler the receiver is configured, before events are stored.
 
     Record a mistake at a name's first start if another name has the same handler, and when a handler is back after the
     name has run without one. Both can be intended, so they are not refused. Raises NotCommitted. Safe to cancel.
     """
-    line = _NONE if settings.handler is None else line_of_handler(settings.handler)
-    if line is None or await state.usable(lane) is not None:
+    name, before = settings.handler_name, await usual_handler(lane, settings)
+    if (before or "") == name or await state.usable(lane) is not None:
         return
-    name = _NONE if settings.handler is None else name_of_handler(settings.handler)
-    before = await lane.read(lambda tx: state.read(tx, settings.scope, _LINE), budget_s=state.CALL_S)
-    if (before or _NONE, await usual_handler(lane, settings) or _NONE) == (line, name):
-        return
-
-    async def work(transaction: Transaction) -> None:
-        await state.write(transaction, settings.scope, _LINE, line)
-        await state.write(transaction, settings.scope, _NAME, name)
-
     with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
         if before is None and (other := await twin(lane, settings, earlier_names)):
-            await note_twin(lane, settings, other)
-        if before == _NONE:
-            await _note(lane, settings, Mistake(Kind.LEFT_OUT, line), settings.consumer_name)
-        await lane.run(work, budget_s=state.CALL_S)
+            await note(lane, settings, Kind.SAME_HANDLER, other)
+        if before == "":
+            await note(lane, settings, Kind.LEFT_OUT)
+        await lane.run(lambda tx: state.write(tx, settings.scope, _HANDLER, name), budget_s=state.CALL_S)
 
 
 async def usual_handler(lane: Lane, settings: Settings) -> str | None:
-    """Return the `name_of_handler` with which a receiver has last started. Raises NotCommitted. Safe to cancel."""
-    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _NAME), budget_s=state.CALL_S)) or None
+    """Return the `handler_name` with which the receiver has last started. Raises NotCommitted. Safe to cancel."""
+    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, _HANDLER), budget_s=state.CALL_S))
 
 
-class Twin(NamedTuple):
-    """Another receiver on the same queue and database, whose handler is defined at the same line."""
-
-    name: str
-    line: str
-
-
-async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> Twin | None:
-    """Find such a receiver. Raises NotCommitted. Safe to cancel."""
-    if settings.handler is None or (line := line_of_handler(settings.handler)) is None:
-        return None
+async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> str | None:
+    """Return another receiver of this queue and database with the same handler. Raises NotCommitted. Safe to cancel."""
     names = [settings.consumer_name, *earlier_names]
-    found = await if_migrated(Rows(lane, settings.scope, state.CALL_S).fetch(_SAME_LINE, line=line, names=names))
-    return Twin(found[0][0], line) if found else None
+    found = await if_migrated(Rows(lane, settings.scope, state.CALL_S).fetch(_OTHERS, name=_HANDLER, names=names))
+    return next((other for other, name in found or () if is_named(settings.handler, name)), None)
 
 
-async def note_twin(lane: Lane, settings: ConsumeSettings, other: Twin) -> None:
-    """Record it under both names: nobody watches one that is a typing mistake. Raises DatabaseError. Safe to cancel."""
-    await _note(lane, settings, Mistake(Kind.SECOND_NAME, other.line), settings.consumer_name, other.name)
-
-
-async def _note(lane: Lane, settings: ConsumeSettings, mistake: Mistake, *names: str) -> None:
+async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) -> None:
+    """Record a mistake in the configuration, also under other names: nobody watches one that is a typing mistake."""
+    mistake = Mistake(kind, settings.handler_name)
     _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
 
     async def work(transaction: Transaction) -> None:
         values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
-        for name in sorted(names):
+        for name in sorted((settings.consumer_name, *others)):
             await _write(settings.scope | {"consumer_name": name}, values, transaction)
 
     await lane.run(work, budget_s=state.CALL_S)
@@ -142,7 +119,7 @@ async def recorded(lane: Lane | LanePool, settings: ConsumeSettings) -> list[Rec
         try:
             kind, line, event_id = msgspec.json.decode(value, type=tuple[Kind, str, str])
         except msgspec.MsgspecError:
-            continue  # a later version has written it
+            continue  # another version has written it
         if not (kind is Kind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
             found.append(Recorded(Mistake(kind, line), event_id, at))
     return found

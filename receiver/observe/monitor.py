@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import Keeper
     from receiver.quarantine.rows import Quarantine
-    from receiver.repair.loss.watch import LossWatch
+    from receiver.restore.watch import LossWatch
 
 ANSWER_S: Final = 2.0
 """The database must answer within this time."""

@@ -13,11 +13,10 @@ from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
-    from receiver.observe.restores import Seen
     from receiver.outbox.rows import Summary
 
 STORING_S: Final = 60.0
@@ -45,6 +44,14 @@ NO_QUARANTINE: Final = Problem(
     advice="To create it, run:",
     command="receiver migrate",
 )
+_PAUSED: Final = Problem(
+    source="database",
+    title="The receiver has paused, because a backup is being restored",
+    advice="When the restore is over, and not before, run:",
+    command="receiver replay --missing",
+    section="ReceiverEventsMissing",
+    urgent=True,
+)
 
 
 def problems(
@@ -59,16 +66,16 @@ def problems(
     doubt_s: float = 0.0,
     storing: bool = False,
     mistakes: Iterable[Recorded] = (),
-    restores: Collection[Seen] = (),
+    paused: bool = False,
     outbox: Summary | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
-    event was stored a moment ago.
+    event was stored a moment ago. `paused` says that a receiver waits for the end of a restore.
     """
-    found = [*_restore(restores), *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
+    found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
     every = checks.get("handler")
     if every and not any(map(_of_handler, failing)):
@@ -95,14 +102,14 @@ def problems(
                 section="ReceiverCommitsUnconfirmed",
             )
         )
-    if missing and not restores:  # its advice would come too early
+    if missing and not paused:  # its advice would come too early
         found.append(
             Problem(
                 source="database",
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
-                " because it is called again. If a receiver has stored results during a restore, stop it and load the"
-                f" dump once more.{_STAY_MISSING if refused > 0 else ''} Then run:",
+                " because it is called again."
+                f"{_STAY_MISSING if refused > 0 else ''} Then run:",
                 command="receiver replay --missing",
                 section="ReceiverEventsMissing",
                 urgent=True,
@@ -173,41 +180,6 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             source="receiver: draining",
             title="The receiver is stopping",
             advice="It got a signal and finishes its running transactions. If nobody knows why, find out who sent it.",
-        )
-
-
-def _restore(notes: Collection[Seen]) -> Iterator[Problem]:
-    if spared := sorted({name for one in notes for name in one.spared}):
-        yield Problem(
-            source="database",
-            title=f"Tables were created again, as by a restore, but not these: {', '.join(spared)}",
-            advice="If a restore is running, wait for its end. If it is over, it has left out tables, or results"
-            " were stored in the middle of it. Your rows can then be doubled or missing: stop all receivers, and load"
-            " the dump again, with all tables. If there was no restore, or you have repaired your rows with"
-            " `receiver reprocess`, restart the receiver and run:",
-            command="receiver dismiss",
-            section="ReceiverEventsMissing",
-            urgent=True,
-        )
-    elif any(one.replayed for one in notes):
-        yield Problem(
-            source="database",
-            title="Rows of the inbox were removed under a running receiver, and it has replayed them by itself",
-            advice="If that was a restore of one table after the other, it may have overwritten your handler's new"
-            " rows: stop all receivers, and load the dump again. If all tables went back at once, restart the receiver"
-            " and run:",
-            command="receiver dismiss",
-            section="ReceiverEventsMissing",
-            urgent=True,
-        )
-    elif notes:
-        yield Problem(
-            source="database",
-            title="A receiver has paused, because its tables were created again",
-            advice="When the restore is over, and not before, run:",
-            command="receiver replay --missing",
-            section="ReceiverEventsMissing",
-            urgent=True,
         )
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, Kind, NotCommitted, Stage
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NotCommitted
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
@@ -136,16 +136,6 @@ async def bind(
             _log.warning("no binding", reason=OLDER_NODE, effect=UNNOTICED, todo="upgrade Orbit")
     await _remember_names(lane, settings, subscription)
     return request.binding()
-
-
-async def admit(bound: Binding, settings: Settings, transaction: Transaction) -> None:
-    """Raise NotCommitted, which pauses a running receiver, if its DSN now leads to another database.
-
-    This writes no missing id, because a restore may be about to insert it.
-    """
-    if not (await identify(transaction, settings)).matches(bound):
-        reason = "this is not the database to which the subscription is bound"
-        raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, reason)
 
 
 async def rebind(

@@ -25,7 +25,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.access import sql
-from receiver.inbox.schema import OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
+from receiver.inbox.schema import FENCE_SHAPE, OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -74,6 +74,7 @@ STEPS: Final[tuple[Step, ...]] = (
     Step(2, "create the table receiver_quarantine", _read("2-quarantine.sql"), QUARANTINE_SHAPE),
     Step(3, "create the table receiver_state", _read("3-state.sql"), STATE_SHAPE),
     Step(4, "create the table receiver_outbox", _read("4-outbox.sql"), OUTBOX_SHAPE),
+    Step(5, "create the table 0_receiver_fence", _read("5-fence.sql"), FENCE_SHAPE),
 )
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DUPLICATE_KEY, CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
 from orbit.protocol.events.event import Event
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
-    from receiver.inbox.calls import OnResult
 
 PROOF_ROWS: Final = 8
 """`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
@@ -40,9 +39,9 @@ class _NoFreeRow(Exception):
 class Probe:
     """The tests for one consumer of one queue. It takes the arguments of a `Store`, and allows one call at a time."""
 
-    def __init__(self, lane: Lane, *, consumer_name: str, queue_id: str, on_result: OnResult | None = None) -> None:
+    def __init__(self, lane: Lane, **for_store: Any) -> None:
         self.lane = lane
-        self.store = Store(lane, consumer_name=consumer_name, queue_id=queue_id, on_result=on_result)
+        self.store = Store(lane, **for_store)
         self._proving: dict[str, str] | None = None
         """The row of a `prove_commit` that has not succeeded yet."""
 

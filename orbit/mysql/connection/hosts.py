@@ -31,14 +31,20 @@ class Hosts:
     """The hosts of one DSN. Use it in one event loop. Times are in seconds of the loop's clock. No I/O.
 
     `longest_use_s` is for how long a connection may be used, if there are several hosts. A connection with a named lock
-    must not be replaced, because the lock belongs to it.
+    must not be replaced, because the lock belongs to it. `admit` gets a transaction on each connection before a lane
+    uses it, and raises NotCommitted to refuse it.
     """
 
-    def __init__(self, addresses: Sequence[tuple[str, int]], *, longest_use_s: float = LONGEST_USE_S) -> None:
+    def __init__(
+        self,
+        addresses: Sequence[tuple[str, int]],
+        *,
+        longest_use_s: float = LONGEST_USE_S,
+        admit: Callable[[Any], Awaitable[None]] | None = None,
+    ) -> None:
         self.addresses = tuple(addresses)
         self._longest_use_s = longest_use_s
-        self.admit: Callable[[Any], Awaitable[None]] | None = None
-        """Gets a transaction on each connection before a lane uses it, and raises NotCommitted to refuse it."""
+        self.admit = admit
         self.generation = 0
         """Connections of an older generation must not be used any more."""
         self._first = 0

@@ -5,12 +5,22 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+from types import MethodType
 
 from orbit.sdk.usercode.exceptions import class_name, line_of
 
 
 class NotFound(Exception):
     """The name is wrong, or its module cannot be imported. The message is the end of a sentence about the name."""
+
+
+def is_named(value: object, name: str) -> bool:
+    """Return whether `package.module:name` is this object. It imports nothing, so that no code of the user runs."""
+    module_name, _, path = name.partition(":")
+    found: object = sys.modules.get(module_name)
+    for part in path.split("."):
+        found = getattr(found, part, None)
+    return found is not None and (found is value or (isinstance(found, MethodType) and found == value))
 
 
 def load_named(name: str) -> object:

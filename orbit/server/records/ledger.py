@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from msgspec import UNSET
 from sqlalchemy import bindparam, func, select, update
@@ -170,13 +170,16 @@ def locked_task(answer: Answer) -> TaskRow | None:
     return dict(zip(tasks.c.keys(), answer.rows[0], strict=True)) if answer.rows else None
 
 
+Offer: TypeAlias = "Callable[[dict[str, Any], str, str | None], None]"
+"""Gets the row of each new delivery, its event and its trace context. It may lease the delivery by changing the row."""
+
+
 class Ledger:
     """The ledger of one queue in one transaction. Create it with `open`, before the transaction locks anything else.
 
     - `now`: the time of the database, read once, without a time zone.
     - `concurrency_limit`: the maximum number of unfinished attempts in the queue.
     - `start_limit`: the maximum number of starts, and the length of their window in milliseconds.
-    - `offer`: gets the row of each new delivery, its event and its trace context. It may lease it by changing the row.
     - `batch`: the rows to write. They are sent together after the transaction's work has returned, with one statement
       for each table. Callers can add their own rows.
 
@@ -193,13 +196,14 @@ class Ledger:
         subscribers: tuple[Subscriber, ...],
         *,
         limits: tuple[int | None, int | None, int | None],
+        offer: Offer | None = None,
     ) -> None:
         self._tx = tx
         self.queue_id = queue_id
         self._subscribers = subscribers
         self._woken: set[str] = set()
         wake.after(tx, self._woken)
-        self.offer: Callable[[dict[str, Any], str, str | None], None] = lambda *_: None
+        self._offer = offer
         self._created: dict[str, TaskRow] = {}
         """The rows of new tasks. They are written before COMMIT, as they are then."""
         self.batch = Batch(tx)
@@ -216,7 +220,14 @@ class Ledger:
 
     @classmethod
     async def open_with(
-        cls, tx: Transaction, wake: Wake, queue_id: str, *, before: Sequence[Asked] = (), then: Sequence[Asked] = ()
+        cls,
+        tx: Transaction,
+        wake: Wake,
+        queue_id: str,
+        *,
+        before: Sequence[Asked] = (),
+        then: Sequence[Asked] = (),
+        offer: Offer | None = None,
     ) -> tuple[Ledger, list[Answer]]:
         """Like `open`, but in one round trip with other statements. Also returns their answers.
 
@@ -234,9 +245,8 @@ class Ledger:
             # Check that no subscription is missing. Otherwise, it would silently never get the event.
             found = await tx.fetch_whole(_SUBSCRIBERS, queue)
         subscribers = tuple(Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found)
-        return cls(
-            tx, wake, queue_id, now, subscribers, limits=(concurrency_limit, start_limit, start_window_ms)
-        ), answers
+        limits = concurrency_limit, start_limit, start_window_ms
+        return cls(tx, wake, queue_id, now, subscribers, limits=limits, offer=offer), answers
 
     def wake_queue(self) -> None:
         """Notify waiting workers of the queue after COMMIT."""
@@ -389,7 +399,8 @@ class Ledger:
                 "created_at": self.now,
                 "updated_at": self.now,
             }
-            self.offer(row, text, task["trace_context"])
+            if self._offer is not None:
+                self._offer(row, text, task["trace_context"])
             self.batch.add(_INSERT_DELIVERIES, row)
             if row["state"] == DeliveryState.PENDING:
                 self._woken.add(subscription_key(subscriber.subscription_id))

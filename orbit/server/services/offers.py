@@ -34,10 +34,9 @@ async def open_ledger(
     subscription = {"subscription_id": subscription_id}
     # These come last: while the other statements wait for locks, claims of the subscription would wait too.
     then = [*then, (sql.LOCK_FREE_SUBSCRIPTION, subscription), (sql.COUNT_WINDOW, subscription)]
-    ledger, (*answers, locked, counted) = await Ledger.open_with(tx, platform.wake, queue_id, then=then)
 
     def lease(row: dict[str, Any], event: str, trace: str | None) -> None:
-        if row["subscription_id"] != subscription_id or not waiter.available:
+        if not has_room or row["subscription_id"] != subscription_id or not waiter.available:
             return
         secret, until = Secret.new(), ledger.now + timedelta(seconds=platform.limits.delivery_lease_s)
         row.update(state=DeliveryState.LEASED.value, attempts=1, epoch=1)
@@ -53,7 +52,7 @@ async def open_ledger(
         )
         waiter.take(tx, delivery)
 
+    ledger, (*answers, locked, counted) = await Ledger.open_with(tx, platform.wake, queue_id, then=then, offer=lease)
     # There is no row if a claim has locked the subscription.
-    if any(enabled and counted.rows[0][0] < window for enabled, window in locked.rows):
-        ledger.offer = lease
+    has_room = any(enabled and counted.rows[0][0] < window for enabled, window in locked.rows)
     return ledger, answers

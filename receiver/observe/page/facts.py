@@ -14,9 +14,9 @@ from orbit.sdk import OrbitError
 from receiver.inbox.look import Look, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.mistakes import Recorded, recorded
-from receiver.observe.restores import Seen, notes
 from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
+from receiver.restore.fence import is_paused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -60,7 +60,7 @@ class Stored(NamedTuple):
     day: Day | None
     refused: list[Entry] | None
     mistakes: list[Recorded]
-    restores: list[Seen]
+    paused: bool
     unsent: Summary | None
 
 
@@ -114,16 +114,16 @@ class Facts:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
         mistakes = await recorded(self._lanes, self.settings)
-        seen = list((await notes(self._lanes, self.settings.scope)).values())
+        paused = bool(await is_paused(self._lanes, self.settings.scope))
         unsent = await self.outbox.summary()
         try:
             if tables.searchable:
                 events = await self.look.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.look.times()
-                return Stored(tables, events, oldest, None, refused, mistakes, seen, unsent)
+                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused, mistakes, seen, unsent)
+        return Stored(tables, None, None, None, refused, mistakes, paused, unsent)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

@@ -98,7 +98,7 @@ class Pages:
             doubt_s=facts.monitor.health.oldest_doubt_s,
             storing=time.time() - tally.last_stored < STORING_S,
             mistakes=() if known is None else known.mistakes,
-            restores=() if known is None else known.restores,
+            paused=known is not None and known.paused,
             outbox=None if known is None else known.unsent,
         )
         return self._content(

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import DeliveryState
 from receiver.observe.backlog import delivery_pages
-from receiver.repair.loss.frozen import frozen
 from receiver.repair.verify.rules import Fault, Problem
+from receiver.restore.frozen import frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.sdk import Event, OrbitClient
-    from receiver.repair.loss.check import LossCheck
     from receiver.repair.verify.reading import Reader
     from receiver.repair.verify.rules import Scope, View
+    from receiver.restore.loss import LossCheck
 
 _DETAILS: Final = {
     DeliveryState.ACKED: "the event was acknowledged, but the inbox does not have it; run: receiver replay --missing",

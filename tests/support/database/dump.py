@@ -29,12 +29,6 @@ def restore(dsn, tables):
 def load_table(dsn, table, rows):
     """Drop a table, create it again and fill it, as the client of MySQL does with a dump."""
     with admin_cursor(dsn) as cursor:
-        # CREATE_TIME has whole seconds.
-        cursor.execute(
-            "SELECT SLEEP(GREATEST(0, 1.01 - TIMESTAMPDIFF(MICROSECOND, CREATE_TIME, NOW(6)) / 1e6))"
-            " FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = %s",
-            (table,),
-        )
         cursor.execute(f"SHOW CREATE TABLE {table}")
         ((_, definition),) = cursor.fetchall()
         cursor.execute(f"DROP TABLE {table}")

@@ -36,3 +36,20 @@ def on_own_connection(_transaction, event):
     """The mistake of using the application's engine."""
     with engine_of(load_dsn(os.environ)).begin() as connection:
         connection.exec_driver_sql("INSERT INTO orders (task_id, state) VALUES (%s, %s)", (event.task_id, event.state))
+
+
+ACCOUNTS = (
+    "CREATE TABLE accounts (id INT PRIMARY KEY, cents INT NOT NULL)",
+    "CREATE TABLE Audit (task_id CHAR(32))",
+    "CREATE TRIGGER audited AFTER INSERT ON orders FOR EACH ROW INSERT INTO Audit VALUES (NEW.task_id)",
+    "INSERT INTO accounts VALUES (1, 0)",
+)
+
+
+async def credit(transaction: Transaction, event: Event) -> None:
+    """Also write to two tables that no statement names first: through a join, and through a trigger."""
+    await on_result(transaction, event)
+    await transaction.execute(
+        "UPDATE orders JOIN accounts ON accounts.id = 1 SET accounts.cents = accounts.cents + 1 WHERE task_id = :id",
+        {"id": event.task_id},
+    )

@@ -40,7 +40,7 @@ def _index(version: int) -> Step:
     return Step(version, f"add the index test_{version}", Statement(statement), {})
 
 
-MORE = (*STEPS, _index(5), _index(6))
+MORE = (*STEPS, _index(6), _index(7))
 """More steps than the receiver has yet."""
 
 

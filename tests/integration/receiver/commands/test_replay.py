@@ -10,8 +10,10 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
-from receiver.repair.replay import replay_missing
+from receiver.restore.fence import Fence
+from receiver.restore.replay import Selection, replaying
 from receiver.settings import load_consume
+from receiver.setup.admission import Admission
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve
@@ -159,6 +161,12 @@ async def test_of_another_application_only_subscribed_events_are_shown(join, nod
         read = await client.read_events(subscription_id, [await event_of(platform_dsn, one) for one in (before, after)])
     assert read.texts[0] is None
     assert after in read.texts[1]
+
+
+async def replay_missing(client, settings):
+    async with replaying(client, settings, Admission(settings, Fence(settings).check)) as replay:
+        await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
+        return replay.counts
 
 
 async def test_large_results_survive_an_interruption_and_two_replays_at_once(

@@ -22,8 +22,8 @@ from receiver.observe.tally import Tally
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.loss.check import LossCheck
-from receiver.repair.loss.watch import LossWatch
+from receiver.restore.loss import LossCheck
+from receiver.restore.watch import LossWatch
 from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented

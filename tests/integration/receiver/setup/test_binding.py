@@ -8,6 +8,7 @@ import pymysql
 import pytest
 from structlog.testing import capture_logs
 
+from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
@@ -186,9 +187,8 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
     async def admit(transaction):
         checked.append(await session(transaction))
 
-    lanes = LanePool(receiver.dsns.run, 1, PATIENT, name="test")
+    lanes = LanePool(receiver.dsns.run, 1, PATIENT, name="test", hosts=Hosts(receiver.dsns.run.hosts, admit=admit))
     try:
-        lanes.hosts.admit = admit
         assert [await lanes.read(session, budget_s=30) for _ in range(2)] == checked * 2
     finally:
         await lanes.close()

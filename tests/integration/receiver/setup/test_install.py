@@ -36,7 +36,7 @@ async def tables_of(dsn: DSN) -> set[str]:
     return {row[0] for row in await admin.sql(dsn, "SHOW TABLES")}
 
 
-FURTHER = {"receiver_outbox", "receiver_quarantine", "receiver_state"}
+FURTHER = {"0_receiver_fence", "receiver_outbox", "receiver_quarantine", "receiver_state"}
 ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 
 

@@ -51,9 +51,10 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
         return (await ran.one("migrate", *options, variables={"ORBIT_RECEIVER_DSN": dsn.render()}))[:3]
 
     missing = [f"missing: create the table receiver_{name}" for name in ("quarantine", "state", "outbox")]
-    assert await answer(old.run, "--check") == (1, "missing_steps=3\n", missing)
-    assert await answer(old.init) == (0, "version=4\n", [one.replace("missing", "done") for one in missing])
-    assert await answer(old.run, "--check") == (0, "version=4\n", [NOTHING])
+    missing.append("missing: create the table 0_receiver_fence")
+    assert await answer(old.run, "--check") == (1, "missing_steps=4\n", missing)
+    assert await answer(old.init) == (0, "version=5\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=5\n", [NOTHING])
 
 
 async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
@@ -69,12 +70,12 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
             await impatient(old.admin)
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert await comment(old.admin) == "Result Inbox, version 5"
-    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [6]
     assert await comment(old.admin) == "Result Inbox, version 6"
+    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [7]
+    assert await comment(old.admin) == "Result Inbox, version 7"
     # The deploy script of an older receiver still works, and leaves the newer tables alone.
     assert list(await migrate(old.admin, steps=STEPS)) == []
-    assert await comment(old.admin) == "Result Inbox, version 6"
+    assert await comment(old.admin) == "Result Inbox, version 7"
 
 
 HELD: Final = Step(
@@ -92,7 +93,7 @@ async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
     old: ReceiverDSNs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With several hosts, connections are replaced after a while. The lock would be lost with its connection."""
-    monkeypatch.setattr(Hosts.__init__, "__kwdefaults__", {"longest_use_s": -1.0})
+    monkeypatch.setattr(Hosts.__init__, "__kwdefaults__", {"longest_use_s": -1.0, "admit": None})
     several = replace(old.admin, hosts=(old.admin.hosts[0], old.admin.hosts[0]))
     assert [step.version for step in await migrate(several, steps=[HELD])] == [2]
     assert await admin.sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]
@@ -138,4 +139,4 @@ async def test_an_account_without_a_privilege_changes_nothing(old: ReceiverDSNs)
 
 async def test_several_at_the_same_time_are_one(old: ReceiverDSNs) -> None:
     done = await asyncio.gather(*(migrate(old.init) for _ in range(3)))
-    assert sorted(len(steps) for steps in done) == [0, 0, 3]
+    assert sorted(len(steps) for steps in done) == [0, 0, 4]

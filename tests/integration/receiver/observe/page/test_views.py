@@ -41,8 +41,8 @@ from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.loss.check import LossCheck
-from receiver.repair.loss.watch import LossWatch
+from receiver.restore.loss import LossCheck
+from receiver.restore.watch import LossWatch
 from receiver.settings import ConsumeSettings
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows

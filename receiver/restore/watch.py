@@ -10,13 +10,13 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.inbox import state
-from receiver.repair.loss.check import NodeTooOld
+from receiver.restore.loss import NodeTooOld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit.mysql.pool import LanePool
-    from receiver.repair.loss.check import LossCheck
+    from receiver.restore.loss import LossCheck
 
 EVERY_S: Final = 10.0
 START_S: Final = 3.0
@@ -27,17 +27,17 @@ _log: Final = get_logger(__name__)
 
 
 class LossWatch:
-    """At least `missing` acknowledged events are not stored. None: this is not known.
+    """Repeats the loss check. `before` begins each round, and can end it with an exception. `repair` replays.
 
-    At least `gone` are neither stored nor in Orbit. `before` begins each round, and can end it with an exception.
-    `repair` gets the event loop's time of the last check that missed nothing, or None if there was none.
+    `missing` is the least number of acknowledged events that are not stored, or None before the first check. `gone` is
+    the least number of those that Orbit has removed too.
     """
 
     def __init__(
         self,
         check: LossCheck,
         lanes: LanePool,
-        repair: Callable[[float | None], Awaitable[object]] | None,
+        repair: Callable[[], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._before = before
@@ -49,7 +49,6 @@ class LossWatch:
         self._task: asyncio.Task[None] | None = None
         self._retry_s = EVERY_S
         self._retry_at = 0.0
-        self._complete_at: float | None = None
         self.missing: int | None = None
         self.gone = 0
 
@@ -91,16 +90,13 @@ class LossWatch:
         self._checked.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
-            await self._repair(self._complete_at)
+            await self._repair()
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._look()
 
     async def _look(self) -> None:
-        begun = asyncio.get_running_loop().time()
         missing = await self._check.missing(advance=True)
-        if not missing:
-            self._complete_at = begun
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.gone or self._check.went_back:
             gone = len(await self._check.gone.note(missing))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
+from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
@@ -32,10 +33,8 @@ from receiver.inbox.state import usable
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import Refused
 from receiver.quarantine.rows import Quarantine, QuarantineFull
-from receiver.repair import RepairRefused
-from receiver.repair.loss.excused import read_excuses
-from receiver.setup.admission import Admission
-from receiver.setup.binding import admit, unless_older
+from receiver.restore.excused import read_excuses
+from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
     from receiver.settings import ConsumeSettings
+    from receiver.setup.admission import Admission
 
 FIRST_READ: Final = 64
 PATIENCE_S: Final = 30.0
@@ -79,42 +79,27 @@ class Replayed:
     removed_until: datetime | None = None
 
 
-async def replay_missing(
-    client: OrbitClient, settings: ConsumeSettings, admission: Admission | None = None
-) -> Replayed:
-    """Store all that was acknowledged and is not stored. The caller has checked the binding. See `Replay`."""
-    async with replaying(client, settings, admission) as replay:
-        await replay.run(Selection(), await replay.page(Selection()), dry_run=False)
-        return replay.counts
+class ReplayRefused(Exception):
+    """A replay cannot go on. The message says why."""
 
 
 @asynccontextmanager
-async def replaying(
-    client: OrbitClient, settings: ConsumeSettings, admission: Admission | None = None
-) -> AsyncIterator[Replay]:
-    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay.
-
-    `admission` is that of the receiver, if one makes the replay.
-    """
-    pool = partial(LanePool, settings.dsn, allowance=settings.allowance)
+async def replaying(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
+    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay."""
+    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+    pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
         pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
-        InboxQueue(store := Store(lanes, **settings.for_store), settings.transactions) as queue,
+        InboxQueue(Store(lanes, **admission.for_store), settings.transactions) as queue,
     ):
-        subscription = await client.get_subscription(settings.subscription_id)
-        if subscription.binding is not UNSET:
-            lanes.hosts.admit = aside.hosts.admit = partial(admit, subscription.binding, settings)
-        if admission is None:
-            await (admission := Admission(settings)).prepare(aside, subscription)
-        admission.govern(store)
-        yield Replay(client, settings, queue, aside, admission.names.others)
+        yield Replay(client, settings, queue, aside, admission.earlier_names)
 
 
 class Replay:
     """Replays events of one subscription. Refused ones go into the quarantine, and the rest goes on.
 
-    The methods raise RepairRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
 
     def __init__(
@@ -143,7 +128,7 @@ class Replay:
             if error.code != ErrorCode.NOT_FOUND:
                 raise
             await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
-            raise RepairRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
+            raise ReplayRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
         if page.removed_until is not UNSET:
             self.counts.removed_until = parse_time(page.removed_until, "removed_until")
         return page
@@ -159,7 +144,7 @@ class Replay:
         """Replay from the `first` page on. The steps of `progress` add up to about its `total`."""
         if not dry_run and selection.source is ReplaySource.EARLIER and await usable(self._aside) is not None:
             # No delivery keeps `prune --tasks` from removing these, and it could not record that it has.
-            raise RepairRefused(
+            raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )

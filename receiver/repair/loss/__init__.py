@@ -1,1 +1,0 @@
-"""Notice that the database went back to an earlier state, and has lost events that were acknowledged."""

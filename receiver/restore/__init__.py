@@ -1,0 +1,11 @@
+"""Notice that the database went back to an earlier state, and bring back the results that it has lost.
+
+fence       notices a dump that is loaded under a running receiver
+loss        finds events that were acknowledged and are not stored
+gone        finds lost events that Orbit no longer has either
+watch       repeats these checks while a receiver runs
+recovery    what that receiver does before a check, and after a loss
+replay      reads events from Orbit, and stores those that are missing
+excused     which events need not be stored
+frozen      reads Orbit's copies of events
+"""

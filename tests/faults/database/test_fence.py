@@ -1,0 +1,179 @@
+"""A dump is loaded under a running receiver, which stores nothing until a person says that the restore is over."""
+
+import asyncio
+import os
+import subprocess
+
+import pytest
+
+from receiver.setup.install import init
+from tests.support.database import admin
+from tests.support.database.dump import dump, load_table, restore
+from tests.support.database.servers import new_receiver
+from tests.support.processes.waiting import eventually
+from tests.support.receiver import business
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import ReceiverProcess, cancelled_task, message
+from tests.support.receiver.restoring import BACK, HANDLER, hasty, orders, problems, traffic
+
+FENCE = "0_receiver_fence"
+CREDIT = {"RECEIVER_HANDLER": f"{business.__name__}:credit", "RECEIVER_AUTO_REPLAY": "1"}
+PAUSED = message("database unavailable")
+
+
+async def backup(dsn, take=dump):
+    """Take a backup, and wait until the fence is above the one in it, and the receiver has seen that."""
+    taken = await asyncio.to_thread(take, dsn)
+    for _ in range(2):
+        before = await admin.sql(dsn, f"SELECT raised_at FROM {FENCE}")
+        await eventually(lambda: admin.sql(dsn, f"SELECT raised_at FROM {FENCE}"), before.__ne__)
+    return taken
+
+
+async def assert_each_once(receiver, tasks):
+    assert await orders(receiver.dsns.admin) == dict.fromkeys(tasks, 1)
+    assert await receiver.sql("SELECT cents FROM accounts") == [{"cents": len(tasks)}]
+    assert sorted(row["task_id"] for row in await receiver.sql("SELECT task_id FROM Audit")) == sorted(tasks)
+
+
+@pytest.fixture
+async def shop(receiver):
+    for statement in (business.TABLE, *business.ACCOUNTS):
+        await receiver.sql(statement)
+    return receiver.dsns.admin
+
+
+async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, variables, results, api):
+    variables = variables | CREDIT
+    async with hasty(variables) as process:
+        tasks = await results(1)
+        earlier = await backup(shop)
+        tasks += await results(2)
+        await receiver.sql("DROP TRIGGER audited")
+        for table, rows in earlier.items():
+            await asyncio.to_thread(load_table, shop, table, rows)
+            tasks.append(await cancelled_task(api))
+            await process.logged(PAUSED)
+        await receiver.sql(business.ACCOUNTS[2])
+        said = await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+        assert said.endswith("receiver replay --missing")
+        assert (len(await orders(shop)), len(await receiver.inbox())) == (1, 1)
+        await ran("replay --missing", variables=variables)
+        await results(0)
+        assert await problems(variables) == ""
+    await assert_each_once(receiver, tasks)
+
+
+async def test_a_storing_transaction_notices_it_by_itself_and_a_start_ends_the_pause(
+    receiver, shop, variables, results, api
+):
+    """The next round of this receiver's loss check is ten seconds away. The backup is from before its first start."""
+    variables, empty = variables | CREDIT, await asyncio.to_thread(dump, shop)
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await process.logged(message("consuming"))
+        await asyncio.to_thread(restore, shop, {FENCE: empty[FENCE]})
+        tasks = [await cancelled_task(api)]
+        await process.logged(PAUSED)
+        assert await orders(shop) == {}
+    async with hasty(variables):
+        await results(0)
+    await assert_each_once(receiver, tasks)
+
+
+def client(program, dsn, *arguments, given=None):
+    ((host, port),) = dsn.hosts
+    words = (program, "--no-defaults", "-h", host, "-P", str(port), "-u", dsn.user, *arguments, dsn.database)
+    environment = os.environ | {"MYSQL_PWD": dsn.password}
+    return subprocess.run(words, input=given, env=environment, stdout=subprocess.PIPE, check=True, timeout=120).stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["DROP", "TRUNCATE"])
+async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop, variables, results, api, way):
+    options = ("--single-transaction", "--no-tablespaces")
+    if way == "TRUNCATE":
+        options += ("--no-create-info", "--add-drop-trigger")
+    variables = variables | CREDIT
+    async with ReceiverProcess("consume", variables=variables) as process:
+        await process.logged(message("consuming"))
+        async with traffic(api) as tasks:
+            await eventually(receiver.inbox)
+            text = await backup(shop, lambda dsn: client("mysqldump", dsn, *options))
+            if way == "TRUNCATE":
+                tables = [name for (name,) in await admin.sql(shop, "SHOW TABLES")]
+                text = "".join(f"TRUNCATE {name};" for name in tables).encode() + b"DROP TRIGGER audited;\n" + text
+            await asyncio.to_thread(client, "mysql", shop, given=text)
+            await process.logged(PAUSED)
+        (replayed,) = await ran("replay --missing", variables=variables)
+        assert (replayed.code, replayed.out.startswith("applied=0 ")) == (0, False)
+        await results(0)
+        assert await problems(variables) == ""
+    await assert_each_once(receiver, tasks)
+
+
+async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):
+    dsn = receiver.dsns.admin
+    async with hasty(variables) as process:
+        await results(1)
+        earlier = await backup(dsn)
+        await results(2)
+        for table in (FENCE, "receiver_inbox"):
+            await asyncio.to_thread(load_table, dsn, table, earlier[table])
+        await process.logged(message("replay waits for a restore"), count=2)
+        assert len(await receiver.inbox()) == 1
+        await asyncio.to_thread(load_table, dsn, "receiver_task_views", earlier["receiver_task_views"])
+        await process.logged(BACK)
+    assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
+
+
+@pytest.mark.long
+async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variables, results, own_mysql):
+    accounts = await new_receiver(own_mysql)
+    await init(accounts.init)
+    await admin.sql(accounts.admin, business.TABLE)
+    variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render(), "RECEIVER_AUTO_REPLAY": "1"}
+    async with hasty(variables) as process:
+        tasks = await results(1)
+        earlier = await backup(accounts.admin)
+        tasks += await results(2)
+        # The receiver only sees the server again when it is in that state, as after the restore of a disk's snapshot.
+        await admin.sql(accounts.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT LOCK")
+        await asyncio.to_thread(own_mysql.control.kill)
+        await asyncio.to_thread(own_mysql.control.start)
+        await asyncio.to_thread(restore, accounts.admin, earlier)
+        await admin.sql(accounts.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT UNLOCK")
+        await process.logged(BACK, within_s=60)
+        tasks += await results(1)
+    assert (await orders(accounts.admin), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
+
+
+async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, variables, results):
+    async with hasty(variables | CREDIT) as process, admin.session(shop) as other:
+        await process.logged(message("consuming"))
+        await other.sql("BEGIN")
+        assert await other.sql(f"SELECT 1 FROM {FENCE} FOR UPDATE")
+        await assert_each_once(receiver, await results(2))
+
+
+async def test_without_the_table_it_works_says_what_it_misses_and_takes_it_up_later(receiver, shop, variables, results):
+    await receiver.sql(f"RENAME TABLE {FENCE} TO later")
+    async with hasty(variables | CREDIT) as process:
+        await assert_each_once(receiver, await results(1))
+        doctor, status = await ran("doctor", "status", variables=variables | CREDIT)
+        assert (doctor.code, "restore" in doctor.out, status.code) == (0, True, 0)
+        await receiver.sql(f"RENAME TABLE later TO {FENCE}")
+        await eventually(lambda: receiver.sql(f"SELECT 1 FROM {FENCE}"))
+    assert len(await process.logged(message("no fence"))) == 1
+
+
+async def test_the_alarms_that_0_3_0_has_guessed_are_not_reported(receiver, variables, api):
+    notes = {
+        "restore:" + "0" * 32: '[["orders"],["receiver_inbox"],true]',
+        "tables_in_use": '{"server":"a/1","tables":{"orders":["2026-01-01 00:00:00","0"]}}',
+        "mistake:second_name:" + "0" * 64: '["second_name","shop.py:7",""]',
+    }
+    for name, value in notes.items():
+        await receiver.sql(
+            "INSERT INTO receiver_state VALUES ('task-result-view', %s, %s, %s, NOW())", api.queue_id, name, value
+        )
+    assert await problems(variables | HANDLER) == ""

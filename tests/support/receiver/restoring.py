@@ -1,0 +1,46 @@
+"""What the tests of restores and of routine work on the database share."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+from receiver.commands.status import collect
+from receiver.settings import load_consume
+from tests.support.database.admin import named_rows as sql
+from tests.support.receiver import business
+from tests.support.receiver.process import (
+    ReceiverProcess,
+    cancelled_task,
+    message,
+)
+
+HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
+BACK = message("missing events are back")
+
+
+def hasty(variables, *options):
+    return ReceiverProcess("consume", *options, variables=variables, module="tests.support.receiver.hasty")
+
+
+async def orders(dsn):
+    return {row["task_id"]: row["results"] for row in await sql(dsn, "SELECT * FROM orders")}
+
+
+async def problems(variables):
+    return " ".join((await collect(load_consume(variables), None))["problems"])
+
+
+@asynccontextmanager
+async def traffic(api):
+    """Cause one result after the other until the context ends. Yield the growing list of their tasks."""
+    tasks, ending = [], asyncio.Event()
+
+    async def cause():
+        while not ending.is_set():
+            tasks.append(await cancelled_task(api))
+
+    running = asyncio.create_task(cause())
+    try:
+        yield tasks
+    finally:
+        ending.set()
+        await running
