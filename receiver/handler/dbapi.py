@@ -146,7 +146,6 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
-                self._transaction.written |= self.guard.written
                 data = (await self._with_moments(sql) if timestamps.MARK in sql else sql).encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.

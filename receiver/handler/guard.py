@@ -37,10 +37,6 @@ _SAVEPOINT: Final = re.compile(
 )
 _WRITES: Final = frozenset({*_CHANGES, "CALL", "LOAD", "TRUNCATE"})
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
-_TARGET: Final = re.compile(
-    rf"(?:{'|'.join(_CHANGES)})(?:\s+(?:LOW_PRIORITY|HIGH_PRIORITY|QUICK|IGNORE|INTO|FROM)\b)*"
-    r"\s*(?:`?\w+`?\.)?`?(?P<table>\w+)"
-)
 _FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -79,8 +75,6 @@ class Guard:
         self.opaque = _opaque(backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode)
         self.unflushed: Callable[[], frozenset[int] | None] = frozenset
         self._savepoints: dict[str, Savepoint] = {}
-        self.written: set[str] = set()
-        """In upper case, the first table that each write names."""
         self._variables: set[str] = set()
         self._locks = False
 
@@ -109,8 +103,6 @@ class Guard:
 
     def _note(self, sql: str, code: str) -> None:
         self._locks |= "GET_LOCK" in code
-        if target := _TARGET.match(code):
-            self.written.add(target["table"])
         if "@" in code:
             quoted = self.opaque.pattern
             variable = rf"@(?:[\w$.]+|(?=['\"`])(?:{quoted}))"
