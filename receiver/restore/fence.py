@@ -100,7 +100,7 @@ class Fence:
         if (seen := self._seen) is None:
             await self.resume(lanes)
             return
-        values = {**self._scope, "seen": seen.raised_at}
+        values: dict[str, str | datetime] = {**self._scope, "seen": seen.raised_at}
 
         async def work(transaction: Transaction) -> _Reading:
             await transaction.execute(_RAISE, values)
