@@ -5,8 +5,9 @@ import pytest
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import business
+from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, message
-from tests.support.receiver.restoring import HANDLER, hasty, orders, problems, traffic
+from tests.support.receiver.restoring import HANDLER, hasty, orders, traffic
 
 OURS = "0_receiver_fence, receiver_inbox, receiver_task_views, receiver_state, receiver_quarantine, receiver_outbox"
 REBUILDS = (
@@ -50,7 +51,8 @@ async def one_more_is_stored(receiver):
 
 async def assert_undisturbed(process, variables):
     assert [line for line in process.log if line.get("paused") or line["level"] == "error"] == []
-    assert await problems(variables) == ""
+    (status,) = await ran("status", variables=variables)
+    assert (status.code, status.said) == (0, [])
 
 
 @pytest.mark.parametrize(
