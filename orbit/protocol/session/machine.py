@@ -54,7 +54,7 @@ class Reply:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class RefusedRequest:
     """The request `message_id` of type `type` was refused."""
 
     message_id: str
@@ -137,7 +137,7 @@ class ClientSession(SessionEnd):
             raise InvalidValue(_SEQUENCE, fault[1])
         return self._send(name, exchange, body, message_id)
 
-    def receive(self, data: bytes) -> Welcomed | Reply | Refused | Push | Ended:
+    def receive(self, data: bytes) -> Welcomed | Reply | RefusedRequest | Push | Ended:
         """Read one text message. Raise InvalidJSON, InvalidValue or UnexpectedFrame if it violates the protocol.
 
         An exception does not change the session. The caller then closes the connection and calls `lost`.
@@ -185,7 +185,7 @@ class ClientSession(SessionEnd):
             return Welcomed(body)
         return Reply(answered, pending.type, body)
 
-    def _take_error(self, frame: Frame) -> Refused | Ended:
+    def _take_error(self, frame: Frame) -> RefusedRequest | Ended:
         assert frame.error is not None, "decode sets it for this type"
         if self.phase is Phase.GREETING and frame.session_id is not None:
             raise UnexpectedFrame("session_id is not allowed before the welcome")
@@ -202,7 +202,7 @@ class ClientSession(SessionEnd):
         self._advance(kind)
         if kind is Kind.FATAL:
             return Ended(frame.error.code, frame.error.message)
-        return Refused(answered, pending.type, frame.error.code, frame.error.message)
+        return RefusedRequest(answered, pending.type, frame.error.code, frame.error.message)
 
     def _answered(self, frame: Frame) -> tuple[str, Pending]:
         pending = self._pending.get(frame.reply_to) if frame.reply_to is not None else None

@@ -74,7 +74,7 @@ class Holder(Protocol):
         """Called for each request to cancel. Must not raise."""
 
 
-class Refused(Exception):
+class PermanentRefusal(Exception):
     """An operation was permanently refused. `then` says whether the platform may accept another report."""
 
     def __init__(self, then: Then, code: str) -> None:
@@ -143,8 +143,8 @@ class Link:
         """Carry out an operation and return its answer, if necessary over several connections.
 
         `give_up(unsure)` is called before each try and after each change. `unsure` is true if an earlier try may have
-        been carried out. Before the first such try, it is also called at `until`. Raises Refused and GaveUp. Cancelling
-        this during a try ends the connection.
+        been carried out. Before the first such try, it is also called at `until`. Raises PermanentRefusal and
+        GaveUp. Cancelling this during a try ends the connection.
         """
         gate = self._commands if asked in (Asked.START, Asked.FINISH) else self._renewals
         failures, defects, unsure = 0, 0, False
@@ -173,7 +173,7 @@ class Link:
                         self._leave(connection, error)
             unsure = unsure or then in (Then.UNSURE, Then.RECONNECT)
             if then in (Then.GIVE_UP, Then.REPLACE):
-                raise Refused(then, code)
+                raise PermanentRefusal(then, code)
             if then is not Then.RECONNECT:
                 wait_s = min(AGAIN_MAX_S, reconnect_delay(failures, self._timing.jitter()))
                 failures += 1

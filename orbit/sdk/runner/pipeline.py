@@ -22,7 +22,7 @@ from orbit.runtime import lease_clock
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.counts import Tally
 from orbit.sdk.runner.handlers import StopReason, TaskContext
-from orbit.sdk.runner.link import GaveUp, Link, Refused
+from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, judge, uncalled, unknown
 from orbit.sdk.runner.rules import GRACE_S, Asked, Stage, Then, after_report, renew_at
@@ -119,7 +119,7 @@ class Pipeline:
 
         try:
             started = await self._link.ask(Asked.START, start, give_up=give_up, until=execution.start_by)
-        except (Refused, GaveUp) as error:
+        except (PermanentRefusal, GaveUp) as error:
             _log.info("attempt %s: not started: %s", live.attempt.attempt_id, error)
             self._tally.count(dropped=1)
             return execution.to(Stage.OVER)
@@ -208,7 +208,7 @@ class Pipeline:
                 renewed = await self._link.ask(Asked.RENEW, renew, give_up=lambda _: done())
             except GaveUp:
                 return
-            except Refused as error:
+            except PermanentRefusal as error:
                 if not live.settled:
                     _log.warning("attempt %s: the lease is lost: %s", live.attempt.attempt_id, error.code)
                     live.lost()
@@ -225,7 +225,7 @@ class Pipeline:
             return execution
         try:
             answer = await self._report(execution)
-        except Refused as refused:
+        except PermanentRefusal as refused:
             other = _replacement(execution, refused)
             if other is None:
                 _log.error("attempt %s: the report was refused: %s", execution.live.attempt.attempt_id, refused.code)
@@ -260,7 +260,7 @@ class Pipeline:
         late = judge(live.call.word, _told(execution), asked=live.asked)
         try:
             await self._report(replace(execution, report=late, finish_id=new_id()))
-        except Refused as refused:
+        except PermanentRefusal as refused:
             _log.warning("attempt %s: late evidence was refused: %s", live.attempt.attempt_id, refused.code)
         return execution
 
@@ -289,7 +289,7 @@ def _told(execution: Execution) -> StopReason | None:
     return live.stopped or (StopReason.CANCEL_REQUESTED if live.asked else None)
 
 
-def _replacement(execution: Execution, refused: Refused) -> Report | None:
+def _replacement(execution: Execution, refused: PermanentRefusal) -> Report | None:
     """Return another report instead of a refused one, or None if the platform would refuse that too."""
     report = execution.report
     assert report is not None, "made before this stage"

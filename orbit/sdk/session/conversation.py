@@ -9,7 +9,7 @@ from typing import Any, Final, Never
 from orbit.protocol.errors import ErrorCode, InvalidValue, ProtocolError
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
-from orbit.protocol.session.machine import ClientSession, Ended, Push, Refused, Welcomed
+from orbit.protocol.session.machine import ClientSession, Ended, Push, RefusedRequest, Welcomed
 from orbit.protocol.session.phases import Phase
 from orbit.protocol.session.vocabulary import Body, Vocabulary
 from orbit.sdk.errors import (
@@ -151,7 +151,7 @@ class Conversation:
         answer = self._answers.get(message_id)
         if answer is None or answer.done():
             return False  # the task that waited for it was cancelled
-        if isinstance(event, Refused):
+        if isinstance(event, RefusedRequest):
             answer.set_exception(SessionRefused(event.code))
         else:
             answer.set_result(event.body)

@@ -62,14 +62,16 @@ class Operation:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class KeyedResource:
     """The resource of the operation key, and whether this call created it."""
 
     resource_id: str
     created: bool
 
 
-async def once(platform: Platform, operation: Operation, work: Callable[[Transaction], Awaitable[None]]) -> Outcome:
+async def once(
+    platform: Platform, operation: Operation, work: Callable[[Transaction], Awaitable[None]]
+) -> KeyedResource:
     """Run `work` in the transaction that writes the receipt, or return the existing receipt.
 
     `work` may run several times, for example after a deadlock, but is committed at most once. Raises ApiError
@@ -137,7 +139,7 @@ def same_content(operation: Operation, receipt: tuple[str, str]) -> str:
     return resource_id
 
 
-async def settle(platform: Platform, operation: Operation, first: Callable[[], Awaitable[object]]) -> Outcome:
+async def settle(platform: Platform, operation: Operation, first: Callable[[], Awaitable[object]]) -> KeyedResource:
     """Call `first`, which raises Seen if the receipt already exists. In this case, read the receipt.
 
     Raises the same errors as `once`.
@@ -152,9 +154,9 @@ async def settle(platform: Platform, operation: Operation, first: Callable[[], A
         except Seen as seen:
             found = seen.receipt or await platform.pool.read(look, budget_s=platform.limits.transaction_s)
         else:
-            return Outcome(operation.resource_id, created=True)
+            return KeyedResource(operation.resource_id, created=True)
         if found is None:
             # This only happens if an operator deleted the receipt between the two statements.
             continue
-        return Outcome(same_content(operation, found), created=False)
+        return KeyedResource(same_content(operation, found), created=False)
     raise ApiError(ErrorCode.UNAVAILABLE, "the operation's receipt was deleted meanwhile; try again with the same key")

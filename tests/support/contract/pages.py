@@ -14,7 +14,7 @@ from orbit.protocol.session.machine import (
     Ended,
     Hello,
     Push,
-    Refused,
+    RefusedRequest,
     Reply,
     Requested,
     ServerSession,
@@ -118,7 +118,7 @@ def _from_server(
         case Push(type=name, body=body) as push:
             pushes.append(push)
             return server.push(name, body, frame["message_id"])
-        case Refused(message_id=message_id, code=code, message=message):
+        case RefusedRequest(message_id=message_id, code=code, message=message):
             return server.refuse(message_id, ErrorCode(code), message)
         case Ended(code=code, message=message):
             if "reply_to" in frame:

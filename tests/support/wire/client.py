@@ -14,7 +14,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.typing import Subprotocol
 
 from orbit.protocol.json.values import new_id
-from orbit.protocol.session.machine import ClientSession, Ended, Push, Refused, Reply, Welcomed
+from orbit.protocol.session.machine import ClientSession, Ended, Push, RefusedRequest, Reply, Welcomed
 from tests.support.contract.published import check_frame
 
 if TYPE_CHECKING:
@@ -140,7 +140,7 @@ class WireClient:
                 if not answer.done():
                     answer.set_exception(Closed())
 
-    def _take(self, event: Welcomed | Reply | Refused | Push | Ended) -> None:
+    def _take(self, event: Welcomed | Reply | RefusedRequest | Push | Ended) -> None:
         match event:
             case Push() as push:
                 self.pushed(push)
@@ -151,7 +151,7 @@ class WireClient:
             case Reply(message_id, _, body):
                 self.answers.append(message_id)
                 self._waiting.pop(message_id).set_result(body)
-            case Refused(message_id, _, code, message):
+            case RefusedRequest(message_id, _, code, message):
                 self.answers.append(message_id)
                 self._waiting.pop(message_id).set_exception(Refusal(code, message))
             case Ended(code, message) as ended:

@@ -19,7 +19,7 @@ from orbit.protocol.session.machine import (
     Hello,
     Invalid,
     Push,
-    Refused,
+    RefusedRequest,
     Reply,
     Requested,
     ServerSession,
@@ -110,7 +110,7 @@ def test_a_conversation_from_hello_to_the_end() -> None:
         ident(5), "event.release", released(9)
     )
     refusal = pair.server.refuse(ident(4), ErrorCode.UNAVAILABLE, "the database is away")
-    assert pair.client.receive(refusal) == Refused(ident(4), "event.ack", "UNAVAILABLE", "the database is away")
+    assert pair.client.receive(refusal) == RefusedRequest(ident(4), "event.ack", "UNAVAILABLE", "the database is away")
     assert pair.client.in_flight == pair.server.in_flight == 0
 
     end = pair.server.fatal(ErrorCode.UNAVAILABLE, "this node is stopping")
@@ -494,7 +494,7 @@ def test_a_wrong_body_costs_its_own_request_only() -> None:
     with pytest.raises(CannotSend, match="can only be refused"):
         pair.server.reply(ident(1), acked(1))
     refusal = pair.server.refuse(ident(1), ErrorCode.INVALID_ARGUMENT, "body.deliveries[0].epoch: …")
-    assert pair.client.receive(refusal) == Refused(
+    assert pair.client.receive(refusal) == RefusedRequest(
         ident(1), "event.ack", "INVALID_ARGUMENT", "body.deliveries[0].epoch: …"
     )
     assert request_of(pair, "event.ack", ack(1), ident(2)).body == ack(1)
@@ -532,7 +532,7 @@ def test_errors_in_a_session_carry_its_id() -> None:
     ):
         with pytest.raises(UnexpectedFrame):
             pair.client.receive(wrong)
-    assert isinstance(pair.client.receive(refusal), Refused)
+    assert isinstance(pair.client.receive(refusal), RefusedRequest)
     assert isinstance(pair.client.receive(end), Ended)
 
 
@@ -551,7 +551,7 @@ def test_an_error_message_fits_the_wire_whatever_is_passed() -> None:
     pair = Pair().greeted()
     for number, (message, expected) in enumerate([("", "INTERNAL"), ("x" * 1_001, "x" * 1_000)]):
         request_of(pair, "event.ack", ack(1), ident(number))
-        assert pair.client.receive(pair.server.refuse(ident(number), ErrorCode.INTERNAL, message)) == Refused(
+        assert pair.client.receive(pair.server.refuse(ident(number), ErrorCode.INTERNAL, message)) == RefusedRequest(
             ident(number), "event.ack", "INTERNAL", expected
         )
 
@@ -605,7 +605,7 @@ def test_the_client_ignores_what_a_newer_server_adds() -> None:
     request_of(pair, "event.ack", ack(1), ident(3))
     refusal = json.loads(pair.server.refuse(ident(3), ErrorCode.UNAVAILABLE, "x"))
     refusal["error"]["retry_after_ms"] = 5
-    assert isinstance(pair.client.receive(json.dumps(refusal).encode()), Refused)
+    assert isinstance(pair.client.receive(json.dumps(refusal).encode()), RefusedRequest)
 
 
 @pytest.mark.parametrize("where", ["frame", "body", "item"])

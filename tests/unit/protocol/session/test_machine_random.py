@@ -26,7 +26,7 @@ from orbit.protocol.session.machine import (
     Ended,
     Hello,
     Push,
-    Refused,
+    RefusedRequest,
     Reply,
     Requested,
     ServerSession,
@@ -140,7 +140,7 @@ class Conversation(RuleBasedStateMachine):
                 # An answer comes once, and only to what is unanswered.
                 self.unanswered.remove(message_id)
                 self.confirmed_to_client |= name == "consumer.capacity"
-            case Refused(message_id=message_id):
+            case RefusedRequest(message_id=message_id):
                 self.unanswered.remove(message_id)
             case Push():
                 assert self.confirmed_to_client, "a push overtook the confirmed capacity"
@@ -236,5 +236,5 @@ def test_random_conversations() -> None:
     Conversation.reached.clear()
     run_state_machine_as_test(Conversation, settings=SETTINGS)
     # The run must have been about something.
-    for happening in ("Welcomed", "Reply", "Refused", "Push", "Ended", "lost with requests open"):
+    for happening in ("Welcomed", "Reply", "RefusedRequest", "Push", "Ended", "lost with requests open"):
         assert Conversation.reached[happening] > 0, Conversation.reached

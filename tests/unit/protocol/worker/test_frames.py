@@ -16,7 +16,16 @@ from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.ending import DuplicateRequest, NotOpen, SessionBusy, UnexpectedFrame
 from orbit.protocol.session.frame import ACK
-from orbit.protocol.session.machine import ClientSession, Ended, Hello, Invalid, Push, Refused, Requested, ServerSession
+from orbit.protocol.session.machine import (
+    ClientSession,
+    Ended,
+    Hello,
+    Invalid,
+    Push,
+    RefusedRequest,
+    Requested,
+    ServerSession,
+)
 from orbit.protocol.session.phases import Phase
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import Disposition, Operation
@@ -185,7 +194,9 @@ def test_a_start_may_be_refused_and_asked_again() -> None:
     pair = WorkerPair().opened()
     pair.server.receive(pair.client.request("task.start", attempt(), ident(1)))
     refusal = pair.server.refuse(ident(1), ErrorCode.RATE_LIMITED, "the queue's window is full")
-    assert pair.client.receive(refusal) == Refused(ident(1), "task.start", "RATE_LIMITED", "the queue's window is full")
+    assert pair.client.receive(refusal) == RefusedRequest(
+        ident(1), "task.start", "RATE_LIMITED", "the queue's window is full"
+    )
     assert pair.exchange("task.start", attempt(), ident(1)) == granted(attempt(), Operation.START)
 
 
