@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 import pytest
 
+from orbit.cli.worker import worker
 from orbit.server.run.cli import serve
 from receiver.cli import main as receiver
 from tests.support.checkout import ROOT
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 UNITS = sorted((ROOT / "deploy").glob("*.service"))
-COMMANDS = {"receiver": receiver, "orbit": click.Group("orbit", {"serve": serve})}
-PAGES = (ROOT / "docs" / "receiver.md").read_text() + (ROOT / "docs" / "operations.md").read_text()
+COMMANDS = {"receiver": receiver, "orbit": click.Group("orbit", {"serve": serve, "worker": worker})}
+PAGES = (ROOT / "docs" / "receiver.md").read_text() + (ROOT / "docs" / "production.md").read_text()
 
 
 def settings(unit: Path) -> dict[str, list[str]]:
