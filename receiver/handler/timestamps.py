@@ -8,6 +8,7 @@ with its moment in a comment, and the final text then shows for which column it 
 from __future__ import annotations
 
 import re
+from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 Tables: TypeAlias = Mapping[str, Mapping[str, str]]
 """The type of each column of each table, in their order and in lower case."""
+_Part: TypeAlias = tuple[str | None, list[int]]
+"""The type of the column of times to which a part of a statement is assigned, if any, and the places of its words."""
 
 MARK: Final = "/*UTC "
 
@@ -31,7 +34,7 @@ COLUMNS: Final = Statement(
 
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
-_ENDS_A_ROW: Final = frozenset({"from", "where", "union", "on"})
+_CLAUSES: Final = frozenset({"select", "set", "update", "from", "on", "where", "having", "order", "union"})
 
 
 def marked(literal: str, value: datetime) -> str:
@@ -44,7 +47,7 @@ class Marked:
 
     def __init__(self, sql: str, opaque: re.Pattern[str]) -> None:
         self._sql = sql
-        self._tokens = list(re.finditer(rf"{opaque.pattern}|[\w$]+|[(),]", sql, re.DOTALL))
+        self._tokens = list(re.finditer(rf"{opaque.pattern}|[\w$]+|[(),.=]", sql, re.DOTALL))
         self._words = [one[0].strip("`").lower() for one in self._tokens]
 
     @property
@@ -55,7 +58,7 @@ class Marked:
     def text(self, tables: Tables) -> str:
         """Return the statement with the moment in place of each time that is meant for a TIMESTAMP."""
         parts, done = [], 0
-        for at, kind in _types(self._words, tables):
+        for at, kind in sorted(_types(self._words, tables)):
             if kind == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[at][0])):
                 parts.append(self._sql[done : self._tokens[at - 1].start()])
                 parts.append(f"CONVERT_TZ('{mark[1]}', '+00:00', @@SESSION.time_zone)")
@@ -66,26 +69,54 @@ class Marked:
 def _types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | None]]:
     """Yield the position of each mark, and the type of its column.
 
-    In a row of an INSERT, this is the column at the same place. Elsewhere it is the last column of times that the
-    statement has named, as in `paid_at = GREATEST(paid_at, :at)`, or else the first one that it names.
+    The assigned column decides, except for a time that is compared with another, as in `IF(shipped_at < :at, ...)`.
+    Where no column of times is assigned, the last one before the time decides, or else the first one after it.
     """
-    temporal = {name: kind for columns in tables.values() for name, kind in columns.items() if kind in _TEMPORAL}
-    nearest = next((temporal[word] for word in words if word in temporal), None)
-    inserted = _inserted(words, tables)
-    depth = place = 0
-    row_depth: int | None = None
+    columns = _columns(words, tables)
+    for assigned, part in _parts(words, columns, _inserted(words, tables)):
+        nearest = assigned or next((columns[at] for at in part if columns[at]), None)
+        for at in part:
+            nearest = (assigned if words[at] in {",", "then", "else"} else columns[at]) or nearest
+            if words[at].startswith(MARK.lower()):
+                yield at, nearest
+
+
+def _columns(words: Sequence[str], tables: Tables) -> list[str | None]:
+    """Return the type of each word that names a column of times. Without a table, the first that has it is meant."""
+    named = [(at, tables[word]) for at, word in enumerate(words) if word in tables]
+    aliases = {word: table for at, table in named for word in words[at + 1 : at + 2 + ("as" in words[at : at + 2])]}
+    owners, anywhere = {**tables, **aliases}, ChainMap(*(dict(table) for _, table in named))
+    kinds = (
+        (owners.get(words[at - 2], anywhere) if words[at - 1] == "." else anywhere).get(word)
+        for at, word in enumerate(words)
+    )
+    return [kind if kind in _TEMPORAL else None for kind in kinds]
+
+
+def _parts(words: Sequence[str], columns: Sequence[str | None], inserted: Sequence[str | None]) -> list[_Part]:
+    """Split a statement into its assignments, the values of its inserted rows, and its other clauses."""
+    parts: list[_Part] = [(None, [])]
+    levels, clause, place = parts[:], "", 0  # `levels` has the current part outside of each open parenthesis
     for at, word in enumerate(words):
-        depth += (word == "(") - (word == ")")
-        if word in temporal:
-            nearest = temporal[word]
-        elif inserted and row_depth is None and depth == 0 and word in {"values", "value", "select"}:
-            row_depth, place = int(word != "select"), 0
-        elif depth == 0 and word in _ENDS_A_ROW:
-            row_depth, inserted = None, () if word == "on" else inserted
-        elif depth == row_depth and word in {"(", ","}:
-            place = place + 1 if word == "," else 0
-        elif word.startswith(MARK.lower()):
-            yield at, inserted[place] if row_depth is not None and place < len(inserted) else nearest
+        if word == "(":
+            levels.append(levels[-1])
+        elif word == ")" and len(levels) > 1:
+            levels.pop()
+        if len(levels) == 1 and (word in _CLAUSES or (not clause and word in {"values", "value"})):
+            clause, place = word, 0
+        listed = len(levels) == 1 + clause.startswith("value")
+        if word in _CLAUSES or (listed and word in {",", "("}):
+            if listed:
+                place = place + 1 if word == "," else 0
+            assigned = None
+            if listed and clause in {"set", "update"} and "=" in words[at : at + 7]:
+                assigned = columns[words.index("=", at) - 1]
+            elif listed and clause in {"select", "values", "value"} and place < len(inserted):
+                assigned = inserted[place] if inserted[place] in _TEMPORAL else None
+            levels[-1] = (assigned, [])
+            parts.append(levels[-1])
+        levels[-1][1].append(at)
+    return parts
 
 
 def _inserted(words: Sequence[str], tables: Tables) -> Sequence[str | None]:
