@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.connection.session import Application
     from receiver.handler.dbapi import GuardedConnection
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
 
 _LOAN: Final[ContextVar[_Loan | None]] = ContextVar("receiver_loan", default=None)
 _INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
@@ -78,7 +78,7 @@ class _Connections:
         delattr(self._own, name)
 
 
-def _lend(call: Call) -> None:
+def _lend(call: CallScope) -> None:
     loan = _Loan(call)
     _LOAN.set(loan)
     # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
@@ -89,7 +89,7 @@ def _lend(call: Call) -> None:
 
 
 class _Loan:
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: CallScope) -> None:
         self._call = call
         self.alias = alias()
         self.thread = ThreadSensitiveContext()

@@ -34,7 +34,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.named import NotFound, load_named
-from receiver.handler.function import Function, NeedsThread, OnResult, unsuitable
+from receiver.handler.function import Function, OnResult, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.router import NoRoute, Router, line_of_router, route
@@ -49,14 +49,14 @@ if TYPE_CHECKING:
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
     from receiver.inbox.calls import Callback
 
 __all__ = ["AT_BEGIN", "VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
-AT_BEGIN: Final[set[Callable[[Call], object]]] = set()
+AT_BEGIN: Final[set[Callable[[CallScope], object]]] = set()
 """Called in the context of each call, before the function. `receiver.django` lends the transaction here."""
 
 CALLBACK_S: Final = 30.0
@@ -117,13 +117,15 @@ class Handler:
         function = self._function(events[0])
         assert function is not None
         watch()
-        for in_a_thread in (False, True):
+        moved: set[Function] = set()
+        while True:
             call = await begin_call(transaction, events[0], self._mistakes)
-            call.strict = isinstance(self._target, Router)
+            call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late = partial(late_write, call, function)
-            raised, caught = await _in_own_task(call, function, events, in_a_thread=in_a_thread)
-            if type(raised) is not NeedsThread:
+            raised, caught = await _in_own_task(call, function, events)
+            if call.misplaced is None or transaction.failure is not None or not await call.dbapi.undo():
                 break
+            moved.add(call.misplaced)
         database = transaction.failure
         if database is not None and database.kind.passes and database.reason != CANCELLED:
             raise database
@@ -161,7 +163,7 @@ class Handler:
 
 
 async def _in_own_task(
-    call: Call, function: Function, events: Sequence[Event], *, in_a_thread: bool
+    call: CallScope, function: Function, events: Sequence[Event]
 ) -> tuple[BaseException | None, Exception | None]:
     """Return what the function has raised, and what else keeps its events from being stored.
 
@@ -175,7 +177,7 @@ async def _in_own_task(
             for prepare in AT_BEGIN:
                 prepare(call)
             with tracing.within_storage(events[0]):
-                await function.run(call, list(events), in_a_thread=in_a_thread)
+                await function.run(call, list(events))
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from weakref import WeakKeyDictionary
 
 from pymysql import converters, cursors
+from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
@@ -60,7 +61,8 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 class GuardedConnection(PoolProxiedConnection):
     """`failure` is the first thing that keeps the event from being stored, even if the handler has caught it.
 
-    `on_late` is called for each statement that comes after `end`.
+    `on_late` is called for each statement that comes after `end`. `blocking` says that a plain function has used
+    its transaction in its thread. Such a call begins with a savepoint, because it may have to be repeated on the loop.
     """
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
@@ -75,7 +77,8 @@ class GuardedConnection(PoolProxiedConnection):
         self._for_threads: set[asyncio.Task[Any]] = set()
         self._info: dict[Any, Any] = {}
         self.dbapi_connection = self.driver_connection = self
-        self.ended = False
+        self._undoable: bool | None = None  # the first statement decides
+        self.ended = self.blocking = False
         self.failure: Exception | None = None
         self.on_late: Callable[[], object] = lambda: None
 
@@ -114,7 +117,12 @@ class GuardedConnection(PoolProxiedConnection):
         """Send a final text. Raises NotAllowed, the driver's errors, and StatementFailed after a fatal one."""
         if not self.ended:
             if self.on_loop:
-                sent = await_only(self._send(sql))
+                try:
+                    sent = await_only(self._send(sql))
+                except MissingGreenlet as error:
+                    if self.blocking:  # an async function was given the blocking session, and may catch this
+                        self.fail(error)
+                    raise
             else:
                 sent = asyncio.run_coroutine_threadsafe(self._send_for_thread(sql), self.loop).result()
             if sent is not None:
@@ -150,6 +158,10 @@ class GuardedConnection(PoolProxiedConnection):
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")
+                if self._undoable is None:
+                    self._undoable = self.blocking
+                    if self.blocking:
+                        await self._transaction.run_as_application(b"SAVEPOINT `before call`")
                 return await self._transaction.run_as_application(data), savepoint
         finally:
             self._running -= 1
@@ -199,6 +211,13 @@ class GuardedConnection(PoolProxiedConnection):
             for task in self._for_threads:
                 task.cancel()
             await asyncio.wait(self._for_threads)
+
+    async def undo(self) -> bool:
+        """Take back all that an ended call has sent. Return false if it has no savepoint for that. Safe to cancel."""
+        if self._undoable:
+            await self._transaction.run_as_application(b"ROLLBACK TO `before call`")
+            await self.clean_up()
+        return self._undoable is not False
 
     async def clean_up(self) -> None:
         """Remove what the call has left in MySQL's session, which the next event uses. A cancellation closes it."""

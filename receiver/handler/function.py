@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, TypeAlias
+import re
+import traceback
+from collections.abc import Awaitable, Callable
+from contextvars import Context, copy_context
+from types import AsyncGeneratorType, GeneratorType
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
@@ -17,14 +20,16 @@ from receiver.handler.transaction import SyncTransaction, Transaction
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
 
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
 """The type of a handler."""
 
-
-class NeedsThread(Exception):
-    """The function has turned out to be a plain one, and has sent nothing. Make a new call `in_a_thread`."""
+_NO_LOOP: Final = re.compile(
+    "no (running|current) event loop|awaitable is required|coroutine was expected|'await' expression|can't be awaited"
+    "|has no attribute '(run_sync|sync_session|sync_connection)'"
+)
+"""What Python says when code for the event loop meets a thread, or a blocking transaction. No class tells this."""
 
 
 def unsuitable(found: object) -> str:
@@ -42,25 +47,23 @@ def unsuitable(found: object) -> str:
     return ""
 
 
-def is_plain(function: Callable[..., Any]) -> bool | None:
-    """Whether a function does its work before it returns. None if it returns something, which may be a coroutine."""
-    if inspect.iscoroutinefunction(inner := functions.called(function)):
-        return False
-    if functions.returns_nothing(function):
-        return True
-    return is_plain(inner.__wrapped__) if hasattr(inner, "__wrapped__") else None
+def is_async(function: Callable[..., Any]) -> bool:
+    """Whether a function is an `async def`, or wraps one and says so, as `functools.wraps` does."""
+    inner = functions.called(function)
+    wrapped = getattr(inner, "__wrapped__", getattr(function, "__wrapped__", None))
+    return inspect.iscoroutinefunction(inner) or (wrapped is not None and is_async(wrapped))
 
 
 class Function:
-    """Runs a function. If its code does not tell whether it is plain, `plain` does, or else its first call.
+    """Runs an async function on the event loop, and any other in a thread.
 
-    That call is made on the event loop. Wrappers such as `lambda tx, event: gather(...)` need it, and a plain function
-    cannot send a statement there.
+    A wrapper can need the other place: `lambda tx, event: gather(...)` needs the loop, and one that calls `asyncio.run`
+    needs a thread. Its call fails and names it as `misplaced`, so that `Handler` repeats the call for the same events.
     """
 
-    def __init__(self, function: Callable[..., Any], *, batch: bool = False, plain: bool | None = None) -> None:
+    def __init__(self, function: Callable[..., Any], *, batch: bool = False) -> None:
         self._function = function
-        self._plain = plain if (known := is_plain(function)) is None else known
+        self._async = is_async(function)
         self.batch = batch
 
     @property
@@ -69,53 +72,46 @@ class Function:
         code = getattr(inspect.unwrap(functions.called(self._function)), "__code__", None)
         return None if code is None else f"{code.co_filename}:{code.co_firstlineno}"
 
-    async def run(self, call: Call, events: list[Event], *, in_a_thread: bool = False) -> None:
+    async def run(self, call: CallScope, events: list[Event]) -> None:
         """Call it, await what it returns, and flush its session. Raises what it raises. Safe to cancel."""
-        argument = events if self.batch else events[0]
-        if self._plain or in_a_thread:
-            try:
-                result = await in_thread(partial(self._run_plain, call, argument))
-            except asyncio.CancelledError:
-                self._plain = True  # it blocks, and would never have time for two calls
-                raise
-            self._plain = self._plain or not functions.is_awaitable(result)
-        elif self._plain is None:
-            result = self._try_on_loop(call, argument)
-        else:
-            result = self._function(call.transaction, argument)
-        # An async function that returns a coroutine has forgotten its `await`.
-        while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
-            frame = getattr(result, "cr_frame", None)
-            result = await result
-            # The traceback of a caught exception can keep the variables alive, and `watch` would see them too late.
-            call.coroutines += () if frame is None else _coroutines_in(frame.f_locals.values(), but=result)
+        argument, moved, result = events if self.batch else events[0], self in call.moved, None
+        try:
+            if self._async == moved:
+                result = await self._in_thread(call, argument)
+            else:
+                result = self._function(SyncTransaction(call) if moved else call.transaction, argument)
+            # An async function that returns a coroutine has forgotten its `await`.
+            while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
+                result = await result
+            if isinstance(call.dbapi.failure, MissingGreenlet):
+                raise call.dbapi.failure  # the function has caught it
+        except Exception as error:
+            if not moved and (result is None if self._async else _lacks_loop(error)):
+                call.misplaced = self
+                traceback.clear_frames(error.__traceback__)  # or their coroutines could count against the next call
+            raise
         if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
             call.dbapi.refuse("the handler returned an iterator, which nobody runs")
         if call.must_flush:
             await greenlet_spawn(call.flush)
 
-    def _run_plain(self, call: Call, argument: object) -> object:
-        result = self._function(SyncTransaction(call), argument)
-        call.flush()
-        return result
+    async def _in_thread(self, call: CallScope, argument: object) -> object:
+        results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
 
-    def _try_on_loop(self, call: Call, argument: object) -> object:
-        try:
-            result = self._function(call.transaction, argument)
-        except Exception:  # noqa: BLE001 - if the loop is not the reason, it is raised again in the thread
-            result = None
-        if not functions.is_awaitable(result):
-            raise NeedsThread
-        self._plain = False
-        return result
+        def run() -> Context:
+            results.append(self._function(SyncTransaction(call), argument))
+            if not functions.is_awaitable(results[0]):
+                call.flush()
+            return copy_context()
+
+        for variable, value in (await in_thread(run)).items():
+            variable.set(value)  # a wrapper may have set it for the coroutine that it returns
+        return results.pop()
 
 
-def _coroutines_in(values: Iterable[Any], *, but: object) -> list[CoroutineType[Any, Any, Any]]:
-    """Return the coroutines among some variables, and those of lists that begin with one."""
-    found = []
-    for value in values:
-        if type(value) is CoroutineType:
-            found.append(value)
-        elif type(value) in {list, tuple} and value and type(value[0]) is CoroutineType:
-            found += [one for one in value if type(one) is CoroutineType]
-    return [one for one in found if one is not but]
+def _lacks_loop(error: Exception) -> bool:
+    if type(error) not in {RuntimeError, TypeError, AttributeError}:
+        return isinstance(error, MissingGreenlet)
+    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+    # The second case is `gather` with the rows of a blocking `fetch`, about which it only says "unhashable".
+    return _NO_LOOP.search(str(error)) is not None or frame.f_code is asyncio.gather.__code__

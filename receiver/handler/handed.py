@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
 
 HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default=None)
 """Not a value of the thread: anyio's workers run each job in the context of its sender, and so without this mark."""
@@ -31,7 +31,7 @@ HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default
 class Handed:
     """One job of a pool, or all that a thread does. `lines` is the stack of the code that has handed it over."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: CallScope) -> None:
         self.call = call
         self.lines = lines_of(sys._getframe())  # noqa: SLF001 - documented
 
@@ -77,7 +77,7 @@ def watch_threads() -> None:
     Thread.start = start_marked  # type: ignore[method-assign]
 
 
-def _running() -> Call | None:
+def _running() -> CallScope | None:
     call = CURRENT.get()
     if call is None and (handed := HANDED.get()) is not None:
         call = handed.call

@@ -58,7 +58,7 @@ class Router:
         def add(function: F) -> F:
             if problem := unsuitable(function):
                 raise TypeError(f"the function for {', '.join(types)} {problem}")
-            self._add(types, states, Function(function, batch=batch, plain=True))
+            self._add(types, states, Function(function, batch=batch))
             return function
 
         return add

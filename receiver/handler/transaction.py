@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cache, cached_property
-from inspect import CORO_CREATED, getcoroutinestate
-from types import CoroutineType, MappingProxyType
+from functools import cached_property
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
 
 from sqlalchemy import URL, Connection, Engine, event
@@ -32,15 +31,13 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.mysql.connection.session import Application
     from orbit.protocol.events.event import Event
+    from receiver.handler.function import Function
     from receiver.handler.mistakes import Mistake, Mistakes
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
-CURRENT: Final[ContextVar[Call | None]] = ContextVar("receiver_call", default=None)
+CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
 """The call to which the running code belongs. The tasks that it starts inherit this."""
-
-HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Without `await`, these coroutines lose no row, and handlers that were written for 0.2.0 may lack it."""
 
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
@@ -53,7 +50,7 @@ _engines: Final[dict[Application, AsyncEngine]] = {}
 class Transaction:
     """The transaction of an async handler. Use it only in the function that got it, and do not commit it."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: CallScope) -> None:
         self._call = call
 
     @property
@@ -81,13 +78,19 @@ class Transaction:
 class SyncTransaction:
     """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: CallScope) -> None:
         self._call = call
 
     @property
     def _async(self) -> Any:
         # A plain function can pass this object to an async one, and return its coroutine, which runs on the loop.
-        return self._call.transaction if self._call.dbapi.on_loop else None
+        dbapi = self._call.dbapi
+        if not dbapi.on_loop:
+            dbapi.blocking = True
+            return None
+        if self._call.moved and isinstance(dbapi.failure, NotAllowed):
+            raise dbapi.failure  # `while transaction.fetch(...)` would never end, because a coroutine is true
+        return self._call.transaction
 
     @property
     def connection(self) -> Connection:
@@ -108,16 +111,17 @@ class SyncTransaction:
         return (self._async or self._call).fetch(statement, parameters)
 
 
-def call_of(transaction: Transaction | SyncTransaction) -> Call:
+def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
     """Return the call to which a transaction belongs."""
     return transaction._call  # noqa: SLF001 - hidden from users only
 
 
-class Call:
+class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
     In a `strict` call, a write through another connection is refused, and not only reported. `at_end` are called when
-    the handler has returned. They can fail the event, and can add to `after_commit`.
+    the handler has returned. They can fail the event, and can add to `after_commit`. `moved` are the functions that
+    earlier calls for the same events have found `misplaced`. See `Function`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -132,18 +136,17 @@ class Call:
         self.strict = self.returned = self.succeeded = False
         self.at_end: list[Callable[[], object]] = []
         self.after_commit: list[Callable[[], object]] = []
-        self.coroutines: list[CoroutineType[Any, Any, Any]] = []
-        self.transaction: Transaction = self._watched(Transaction, self)
+        self.moved: set[Function] = set()
+        self.misplaced: Function | None = None
+        self.transaction = Transaction(self)
 
     @cached_property
     def connection(self) -> AsyncConnection:
-        connection: AsyncConnection = self._watched(AsyncConnection, self._engine, self._connection)
-        return connection
+        return AsyncConnection(self._engine, self._connection)
 
     @cached_property
     def session(self) -> AsyncSession:
-        session: AsyncSession = self._watched(
-            AsyncSession,
+        session = AsyncSession(
             self.connection,
             sync_session_class=_Session,
             join_transaction_mode="rollback_only",
@@ -199,10 +202,6 @@ class Call:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
         self.returned = returned
         await self.dbapi.end()
-        for coroutine in self.coroutines:
-            if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ not in HARMLESS:
-                self.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
-                coroutine.close()
         for action in self.at_end:
             action()
         # After a timeout, a thread can still be using the session.
@@ -218,22 +217,16 @@ class Call:
         with suppress(RuntimeError):  # the event loop is closed
             self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self.event)
 
-    def _watched(self, kind: type, *arguments: Any, **options: Any) -> Any:
-        made = _watching(kind)(*arguments, **options)
-        made.coroutines = self.coroutines
-        return made
 
-
-async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mistakes) -> Call:
+async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mistakes) -> CallScope:
     """Prepare a call of a handler. Only the first one of a connection asks the server anything. Safe to cancel."""
     application = await transaction.application()
-    dbapi = GuardedConnection(transaction, application)
     if application not in _engines:
-        engine = await greenlet_spawn(_engine, dbapi, application.database)
+        engine = await greenlet_spawn(_engine, GuardedConnection(transaction, application), application.database)
         if len(_engines) >= _ENGINES_MOST:
             _engines.clear()
         _engines[application] = engine
-    return Call(_engines[application], dbapi, event, mistakes)
+    return CallScope(_engines[application], GuardedConnection(transaction, application), event, mistakes)
 
 
 def _engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
@@ -286,21 +279,3 @@ class _Session(_NeverEnds, Session):
         if self.dbapi.ended:
             self.dbapi.on_late()  # nothing will flush it
         super().add(instance, *arguments, **options)
-
-
-@cache
-def _watching(kind: type) -> type:
-    """Return a subclass that notes the coroutines of its methods that change what is stored.
-
-    `watch` notices any coroutine when Python frees it. These are noticed even if something still refers to them.
-    """
-
-    def noting(method: Callable[..., Any]) -> Callable[..., Any]:
-        def call(self: Any, /, *arguments: Any, **options: Any) -> Any:
-            self.coroutines.append(coroutine := method(self, *arguments, **options))
-            return coroutine
-
-        return call
-
-    names = ("execute", "exec_driver_sql", "run_sync", "merge", "delete", "commit", "rollback")
-    return type(kind.__name__, (kind,), {name: noting(getattr(kind, name)) for name in names if hasattr(kind, name)})

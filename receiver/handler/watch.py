@@ -20,14 +20,17 @@ from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, writes
 from receiver.handler.handed import HANDED, lines_of, watch_threads
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.transaction import CURRENT, HARMLESS, SyncTransaction, Transaction, call_of
+from receiver.handler.transaction import CURRENT, SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import CoroutineType
 
     from receiver.handler.function import Function
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
+
+_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
+"""Without `await`, these coroutines lose no row, and handlers that were written for 0.2.0 may lack it."""
 
 _OUTSIDE: Final = "a write through another connection would not commit with the event: use the handler's transaction"
 
@@ -41,7 +44,7 @@ def watch() -> None:
         _watch_django()
 
 
-def late_write(call: Call, function: Function) -> None:
+def late_write(call: CallScope, function: Function) -> None:
     """Report that the running code has used the transaction of an event that did not wait for it."""
     if call.succeeded:
         line = _line(call)
@@ -60,7 +63,8 @@ def _watch_awaits() -> None:
         arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
         given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
         call = given[0] if given else CURRENT.get()
-        if call is None or coroutine.__qualname__ in HARMLESS or (call.dbapi.ended and not given):
+        harmless = coroutine.__qualname__ in _HARMLESS
+        if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
             warn(coroutine)
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
@@ -123,7 +127,7 @@ def _check(cursor: Any, sql: str) -> None:
     call.report(Mistake(Kind.OUTSIDE_WRITE, _line(call, handed.lines)))
 
 
-def _line(call: Call, handed_at: Sequence[str] = ()) -> str:
+def _line(call: CallScope, handed_at: Sequence[str] = ()) -> str:
     """Return the user's line that has led here.
 
     An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks

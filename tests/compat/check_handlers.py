@@ -42,6 +42,14 @@ def test_handlers_store_and_read_the_same(name, tree_of, observe):
     assert excused <= differences(observe(tree_of(name), "handlers.py"), observe(tree_of(NEWEST), "handlers.py")).keys()
 
 
+@pytest.mark.parametrize("name", WITH_HANDLERS)
+def test_a_shape_of_handler_that_stored_its_row_still_does(name, tree_of, observe):
+    before, today = (observe(tree, "handlers.py", "shapes") for tree in (tree_of(name), TODAY))
+    stored = {shape: rows for shape, rows in before.items() if rows}
+    assert {"async", "a wrapper around async"} <= stored.keys()
+    assert {shape: today[shape] for shape in stored} == stored
+
+
 def test_every_handler_is_compared_with_a_release(tree_of, observe):
     outcomes = [observe(tree_of(name), "handlers.py") for name in WITH_HANDLERS]
     today = observe(TODAY, "handlers.py")

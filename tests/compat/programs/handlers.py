@@ -1,14 +1,21 @@
-"""Run a set of handlers, each for one event. Print as JSON what each has stored, what it has seen, and how it ended."""
+"""Run a set of handlers, each for one event. Print as JSON what each has stored, what it has seen, and how it ended.
+
+With the argument `shapes`, run those of shapes.py instead, and print how many rows each has stored.
+"""
 
 import asyncio
 import enum
+import gc
 import json
 import os
+import sys
 import uuid
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import partial
 
+import shapes
 import sqlalchemy as sa
 from shell import DEADLINE_S, sql
 from sqlalchemy import orm
@@ -248,11 +255,14 @@ async def a_refused_commit(tx, _, see):
         raise
 
 
-async def outcome(number, function):
+def event_of(number):
     members = {"event_id": f"{number:032x}", "task_id": f"{number:032x}", "queue_id": "1" * 32, "task_version": "4"}
     members |= {"event_type": "task.succeeded", "state": "SUCCEEDED", "occurred_at": "2026-01-31T08:15:30.25Z"}
-    event = Event.parse(json.dumps(members).encode()[:-1] + b',"result":{"n":12345678901234567890.10}}')
-    calls = []
+    return Event.parse(json.dumps(members).encode()[:-1] + b',"result":{"n":12345678901234567890.10}}')
+
+
+async def outcome(number, function):
+    event, calls = event_of(number), []
 
     async def call(tx, event):
         calls.append([])
@@ -274,9 +284,23 @@ async def outcome(number, function):
     return {"committed": committed, "rows": rows, "seen": calls[-1]}
 
 
+async def rows_of(number, shape):
+    event = event_of(number)
+    with suppress(Exception):  # a release may refuse the shape, or fail with it
+        await apply(shape, event, dsn=os.environ[INBOX], timeout_s=DEADLINE_S)
+    gc.collect()  # a coroutine that a failed shape has left must not count against the next one
+    return len(sql(INBOX, f"SELECT 1 FROM shapes WHERE event_id = '{event.event_id}'"))
+
+
+async def run_shapes():
+    sql(INBOX, shapes.TABLE)
+    numbered = enumerate(shapes.SHAPES.items(), 1)
+    print(json.dumps({name: await rows_of(number, shape) for number, (name, shape) in numbered}))
+
+
 async def main():
     sql(INBOX, str(sa.schema.CreateTable(things).compile(dialect=mysql.dialect())))
     print(json.dumps({name: await outcome(number, HANDLERS[name]) for number, name in enumerate(HANDLERS, 1)}))
 
 
-asyncio.run(main())
+asyncio.run(run_shapes() if sys.argv[1:] == ["shapes"] else main())

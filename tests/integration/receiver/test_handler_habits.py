@@ -78,21 +78,32 @@ async def test_a_coroutine_that_nobody_awaits_fails_its_event_whatever_the_filte
     def plain(tx, _):
         write(tx)
 
-    async def kept_alive(tx, _):
-        _unused = [save(tx.session)]
-        try:
-            raise LookupError
-        except LookupError as error:
-            _cycle = error
+    def plain_listed(tx, _):
+        return [write(tx)]
 
     async def generates(tx, _):
         return (write(tx, name) for name in "ab")
 
-    for handler in (bare, assigned, listed, plain, kept_alive, generates):
+    for handler in (bare, assigned, listed, plain, plain_listed, generates):
         with warnings.catch_warnings(action="ignore"), pytest.raises(HandlerFailed, match="NotAllowed") as failed:
             await apply(lane, handler)
         assert failed.value.line.startswith(f"{__file__}:")
     assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+async def test_a_coroutine_that_is_kept_for_later_is_no_mistake(receiver, lane):
+    pending, mistakes = [], Mistakes()
+
+    async def notify():
+        return "sent"
+
+    async def handler(tx, _):
+        coroutine = notify()
+        pending.append(coroutine)
+        await write(tx)
+
+    await apply(lane, handler, mistakes=mistakes)
+    assert (await pending.pop(), await notes(receiver), mistakes.count) == ("sent", {"written"}, 0)
 
 
 async def test_a_forgotten_await_that_loses_nothing_stays_a_warning(receiver, lane):
@@ -235,7 +246,11 @@ async def test_a_time_with_a_zone_is_its_moment_in_a_timestamp_and_keeps_its_dig
         await tx.execute("INSERT INTO times VALUES (:id, :at, :at)", [{"id": n, **values} for n in (1, 2)])
         await tx.execute("INSERT INTO times (stamp, id, moment) SELECT :at, 3, :at", values)
         await tx.execute("INSERT INTO times (id) VALUES (4)")
-        await tx.execute("UPDATE times SET stamp = COALESCE(stamp, :at), moment = :at WHERE id = 4", values)
+        await tx.execute(
+            "UPDATE times t SET t.stamp = IF(moment IS NULL, :at, stamp), moment = IF(stamp IS NULL, NULL, :at)"
+            " WHERE id = 4",
+            values,
+        )
         elsewhere = event.occurred_at.astimezone(timezone(timedelta(hours=-5)))
         await tx.execute(times.insert().values(id=5, moment=event.occurred_at, stamp=elsewhere))
         assert await tx.fetch("SELECT COUNT(*) FROM times WHERE stamp = :at AND moment = :at", values) == [(5,)]

@@ -1,7 +1,6 @@
 """A plain function runs in a thread, on the same guarded transaction."""
 
 import asyncio
-import functools
 import threading
 from contextlib import suppress
 
@@ -15,6 +14,7 @@ from receiver.handler import threads
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.outcome import HandlerFailed
+from tests.compat.programs import shapes
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.notes import BUDGET_S, Note, add, apply, apply_together, event_of, notes
 
@@ -116,26 +116,8 @@ async def test_threads_that_never_return_have_a_bound(lane, monkeypatch):
         await apply(lane, handler, 2)
 
 
-async def writes(tx, event):
-    await tx.session.execute(add(event.event_id))
-
-
 def blocks(tx, event):
-    assert threading.current_thread() is not threading.main_thread()
     tx.execute(add(event.event_id))
-
-
-def wrapped(function):
-    def wrapper(*arguments):
-        return function(*arguments)
-
-    return wrapper
-
-
-class Plain:
-    def __call__(self, tx, event):
-        blocks(tx, event)
-        return "a value"
 
 
 def routed(function):
@@ -143,25 +125,86 @@ def routed(function):
     return router
 
 
-SHAPES = {
-    "a lambda that needs the loop": lambda tx, event: asyncio.gather(writes(tx, event)),
-    "a wrapper around async": wrapped(writes),
-    "a named wrapper around async": functools.wraps(writes)(wrapped(writes)),
-    "a wrapper around plain": wrapped(blocks),
-    "a named wrapper around plain": functools.wraps(blocks)(wrapped(blocks)),
-    "an object that returns a value": Plain(),
-    "a partial": functools.partial(blocks),
-    "a routed wrapper around async": routed(wrapped(writes)),
-    "a routed wrapper around plain": routed(wrapped(blocks)),
-    "a wrapper around a router": wrapped(routed(blocks)),
-}
-
-
-async def test_every_shape_of_function_writes_its_row_once(receiver):
-    for number, (shape, handler) in enumerate(SHAPES.items(), 1):
-        outcomes = await apply_together(receiver, handler, [event_of(10 * number + one) for one in range(3)])
+@pytest.mark.parametrize(
+    "around", [lambda one: one, routed, lambda one: shapes.wrapped(routed(one))], ids=["alone", "routed", "wrapped"]
+)
+async def test_every_shape_of_function_writes_its_row_once(receiver, around):
+    await receiver.sql(shapes.TABLE)
+    for number, (shape, handler) in enumerate(shapes.SHAPES.items(), 1):
+        events = [event_of(10 * number + one) for one in range(3)]
+        outcomes = await apply_together(receiver, around(handler), events)
         assert [one for one in outcomes if isinstance(one, Exception)] == [], shape
-        assert len(await notes(receiver)) == 3 * number, shape
+        rows = await receiver.sql("SELECT event_id FROM shapes ORDER BY event_id")
+        assert [row["event_id"] for row in rows[3 * number - 3 :]] == [one.event_id for one in events], shape
+
+
+def unused_name(tx):
+    names = iter("abc")
+    name = next(names)
+    while tx.fetch("SELECT 1 FROM notes WHERE name = :name", {"name": name}):
+        name = next(names)
+    return name
+
+
+async def test_a_function_that_returns_a_value_is_called_once_and_gets_real_rows(receiver, lane):
+    calls = []
+
+    def handler(tx, event):
+        calls.append(event)
+        tx.execute(add(name := unused_name(tx)))
+        return name
+
+    for number in (1, 2):
+        await apply(lane, handler, number)
+    assert (await notes(receiver), len(calls)) == ({"a", "b"}, 2)
+
+
+async def test_what_one_call_returns_does_not_decide_where_the_next_runs(receiver, lane):
+    def handler(tx, event):
+        if event.key == "returns":
+            return tx.execute(add(event.event_id))
+        if event.key == "gathers":
+            return asyncio.gather(tx.execute(add(event.event_id)))
+        shapes.blocks(tx, event)
+        return None
+
+    await receiver.sql(shapes.TABLE)
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin, budget_s=BUDGET_S)
+    for number, key in enumerate(["returns", "blocks", "gathers", "blocks"], 1):
+        await queue.apply(event_of(number, key=key))
+    assert (len(await notes(receiver)), len(await receiver.sql("SELECT 1 FROM shapes"))) == (2, 2)
+
+
+async def test_a_call_that_fails_for_another_reason_is_not_repeated(lane):
+    calls = []
+
+    def handler(tx, event):
+        calls.append(event)
+        return len(tx.execute(add("first")))
+
+    with pytest.raises(HandlerFailed, match="TypeError"):
+        await apply(lane, handler)
+    assert len(calls) == 1
+
+
+async def test_a_plain_function_that_is_repeated_on_the_loop_fails_instead_of_asking_for_ever(receiver, lane):
+    def handler(tx, _):
+        tx.execute(add(unused_name(tx)))
+        asyncio.get_running_loop()
+
+    with pytest.raises(HandlerFailed, match=r"fetch\(\) was called without await"):
+        await apply(lane, handler)
+    assert await notes(receiver) == set()
+
+
+async def test_a_call_whose_rows_cannot_be_taken_back_is_not_repeated(receiver, lane):
+    async def handler(tx, event):
+        await tx.execute(add("first"))
+        await routed(lambda *_: asyncio.get_running_loop())(tx, event)
+
+    with pytest.raises(HandlerFailed, match="RuntimeError"):
+        await apply(lane, handler)
+    assert await notes(receiver) == set()
 
 
 async def test_it_can_be_tested_without_a_loop(receiver):

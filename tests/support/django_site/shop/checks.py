@@ -170,10 +170,15 @@ class Handlers(TransactionTestCase):
         async def decorated(*_):
             await Thing.objects.acreate(name="decorated")
 
-        failure = failure_of(decorated)
-        assert failure.line == f"{__file__}:{decorated.__wrapped__.__code__.co_firstlineno}"
+        async def calls_decorated(*_):
+            await decorated()
+
+        failure = failure_of(calls_decorated)
+        assert failure.line == f"{__file__}:{calls_decorated.__code__.co_firstlineno + 1}"
         assert "remove it" in failure.reason
         assert names() == set()
+        run(decorated)  # as the handler itself, the decorator's part runs in a thread
+        assert names() == {"decorated"}
 
     def test_on_commit_runs_after_the_commit_on_djangos_own_connection(self):
         seen = []
