@@ -177,7 +177,7 @@ class Handlers(TransactionTestCase):
         assert failure.line == f"{__file__}:{calls_decorated.__code__.co_firstlineno + 1}"
         assert "remove it" in failure.reason
         assert names() == set()
-        run(decorated)  # as the handler itself, the decorator's part runs in a thread
+        apply_sync(decorated, make_event())  # as the handler itself, the decorator's part runs in a thread
         assert names() == {"decorated"}
 
     def test_on_commit_runs_after_the_commit_on_djangos_own_connection(self):
