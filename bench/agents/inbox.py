@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.statement import Statement
-    from receiver.inbox.calls import OnResult
+    from receiver.inbox.calls import Dispatcher
 
 NAME: Final = "bench"
 DEADLOCK: Final = 1213
@@ -109,7 +109,7 @@ class Storing:
 
 @asynccontextmanager
 async def queued(
-    dsn: DSN, on_result: OnResult | None = None
+    dsn: DSN, on_result: Dispatcher | None = None
 ) -> AsyncIterator[tuple[InboxQueue, Callable[[Event], Awaitable[object]]]]:
     """Yield a queue as `receiver consume` has it, and a function that stores an event with the time of one lease."""
     async with (

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sqlalchemy.exc import StatementError
@@ -32,7 +31,6 @@ from orbit.runtime.exceptions import notes_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
-from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler.function import Function, OnResult, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
@@ -78,19 +76,8 @@ def load_handler(name: str) -> OnResult:
     return cast("OnResult", found)
 
 
-def line_of_handler(handler: OnResult) -> str | None:
-    """Return where a function is defined, or where a router was made."""
-    return line_of_router(handler) if isinstance(handler, Router) else Function(handler).line
-
-
-def name_of_handler(handler: OnResult) -> str:
-    """Return a name that stays when lines are added above a handler, or its program moves to another folder."""
-    file = PurePath((line_of_handler(handler) or "").rpartition(":")[0]).name
-    return f"{file}:{'Router' if isinstance(handler, Router) else called(handler).__qualname__}"
-
-
 class Handler:
-    """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.OnResult`."""
+    """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.Dispatcher`."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None) -> None:
         self._target = handler if isinstance(handler, Router) else Function(handler)
@@ -108,7 +95,7 @@ class Handler:
                 calls.setdefault(function if function.batch else event.event_id, []).append(event)
         return list(calls.values())
 
-    async def call(self, transaction: mysql.Transaction, events: Sequence[Event]) -> Sequence[Callback]:
+    async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event]) -> Sequence[Callback]:
         """Make one call within the events' transaction, which must be rolled back after any exception.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught

@@ -53,13 +53,13 @@ _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is no
 _log: Final = get_logger(__name__)
 
 
-class OnResult(Protocol):
-    """Writes more rows for events in their transaction."""
+class Dispatcher(Protocol):
+    """Passes events to the user's functions, within the transaction that stores them."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Return the events of each call. Those that need none are left out."""
 
-    async def call(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[Callback]:
+    async def invoke(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[Callback]:
         """Make one call, and return what must run after the COMMIT. Raises HandlerFailed and StatementFailed."""
 
     async def after_commit(self, callbacks: Sequence[Callback]) -> None:
@@ -73,7 +73,7 @@ class Calls:
     """
 
     def __init__(
-        self, on_result: OnResult, deadline: float, *, grouped: bool = False, short_s: float = math.inf
+        self, on_result: Dispatcher, deadline: float, *, grouped: bool = False, short_s: float = math.inf
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
@@ -91,8 +91,8 @@ class Calls:
         self.returned = self.done = 0
         self.took_s = 0.0
 
-    async def run(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Like `Lane.run`, for a `work` that uses `call`. Raises HandlerFailed if a call has used up its own time."""
+    async def transact(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Like `Lane.run`, for a `work` that uses `handle`. Raises HandlerFailed if a call has used up its time."""
         try:
             self._callbacks = []
             value = await lane.run(work, budget_s=self._deadline - self._now())
@@ -121,7 +121,7 @@ class Calls:
             await self._on_result.after_commit(self._callbacks)
             self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
 
-    async def call(self, transaction: Transaction, events: Sequence[Event]) -> None:
+    async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
         parts = self._on_result.split(events)
         if parts and self._transaction is None:
@@ -136,15 +136,15 @@ class Calls:
                 self._had_s = min(end - begun, self._short_s * len(part))
                 if self._short_s < math.inf:
                     limit.reschedule(begun + self._had_s)
-                await self._call(transaction, part, limit, begun)
+                await self._timed_call(transaction, part, limit, begun)
         self.done += len(events) - sum(map(len, parts))
 
-    async def _call(
+    async def _timed_call(
         self, transaction: Transaction, events: Sequence[Event], limit: asyncio.Timeout, begun: float
     ) -> None:
         self.current = events
         try:
-            self._callbacks += await self._on_result.call(transaction, events)
+            self._callbacks += await self._on_result.invoke(transaction, events)
         except BaseException as error:
             if limit.expired():
                 self.overrun = error

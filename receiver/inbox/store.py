@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter, Statement
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
-    from receiver.inbox.calls import OnResult
+    from receiver.inbox.calls import Dispatcher
 
 CALL_S: Final = 5.0
 """The time limit of one transaction."""
@@ -75,7 +75,7 @@ class Store:
         *,
         consumer_name: str,
         queue_id: str,
-        on_result: OnResult | None = None,
+        on_result: Dispatcher | None = None,
         admit: Callable[[Transaction, list[Event]], Awaitable[Mapping[str, Exception]]] | None = None,
         earlier_names: Callable[[], Sequence[str]] = tuple,
     ) -> None:
@@ -150,7 +150,7 @@ class Store:
             work = partial(self.write, records, calls, compare=compare)
             try:
                 if calls is not None:
-                    return verdicts | await calls.run(self._lane, work)
+                    return verdicts | await calls.transact(self._lane, work)
                 return verdicts | await self._lane.run(work, budget_s=self._left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
@@ -198,7 +198,7 @@ class Store:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
-            await calls.call(transaction, events)
+            await calls.handle(transaction, events)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
         return older | handled | {event.event_id: _FIRST for event in events}

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 SHORTEST_S: Final = 0.003
-LONGEST_S: Final = 0.7
+LONGEST_S: Final = 0.8
 
 _listeners: Final[set[Callable[[], object]]] = set()
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.sql.compiler import SQLCompiler
 
-    from receiver.handler.transaction import Call
+    from receiver.handler.transaction import CallScope
     from receiver.outbox.request import Options
 
 NOT_EXECUTED: Final = (
@@ -108,7 +108,7 @@ class _Request:
         note_write()
         return self._text
 
-    def require(self, call: Call) -> None:
+    def require(self, call: CallScope) -> None:
         if self._forgotten:
             self._forgotten = False
             call.dbapi.fail(NotAllowed(NOT_EXECUTED))

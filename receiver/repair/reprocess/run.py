@@ -136,7 +136,7 @@ class Run:
 
         async def attempt() -> Position:
             calls = Calls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
-            return await calls.run(self._lane, partial(self._advance, calls))
+            return await calls.transact(self._lane, partial(self._advance, calls))
 
         return await self._again(attempt)
 
@@ -158,7 +158,7 @@ class Run:
             gone = len(event_ids) - len(history)
             events = [] if gone else [one for one in _to_call(history) if not self._index.continued_elsewhere(one)]
             for event in events:
-                await calls.call(tx, [event])  # also a batch function, because the order matters
+                await calls.handle(tx, [event])  # also a batch function, because the order matters
             called += events
             pruned = gone + sum(one.pruned for one in history)
             position.processed += len(events)

@@ -471,7 +471,8 @@ async def test_a_second_name_with_the_same_handler_is_reported_once(variables, a
 
     subscriptions = {}
     await start_and(name="shop", function="on_result")
-    assert await start_and("status", name="audit", function="on_own_connection") == [0]
+    for name in ("timed_result", "timed_credit"):  # two functions that share a decorator are two handlers
+        assert await start_and("status", name=name, function=name) == [0]
     assert await start_and("status", "dismiss", name="typo", function="on_result") == [1, 0]
     assert await start_and("status", name="typo", function="on_result") == [0]
     assert await start_and("status", name="shop", function="on_result") == [1]

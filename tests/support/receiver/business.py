@@ -53,3 +53,15 @@ async def credit(transaction: Transaction, event: Event) -> None:
         "UPDATE orders JOIN accounts ON accounts.id = 1 SET accounts.cents = accounts.cents + 1 WHERE task_id = :id",
         {"id": event.task_id},
     )
+
+
+def _timed(function):
+    """A decorator without `functools.wraps`. Its results all have the same name and line."""
+
+    async def wrapper(transaction, event):
+        await function(transaction, event)
+
+    return wrapper
+
+
+timed_result, timed_credit = _timed(on_result), _timed(credit)

@@ -82,6 +82,8 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
     ] == [
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
+        ("PRIMARY", 1, "consumer_name"),
+        ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "event_id"),
         ("PRIMARY", 1, "operation_key"),
         ("PRIMARY", 2, "queue_id"),
