@@ -1,14 +1,18 @@
 """Releases with a delay, where only one side knows them."""
 
+import asyncio
 import json
 
 import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
+from orbit.sdk import OrbitClient
+from receiver.observe.backlog import discarded_in_orbit
 from tests.compat.databases import query
-from tests.compat.releases import PROGRAMS, TODAY, extract
+from tests.compat.releases import PROGRAMS, RELEASES, TODAY
 
 LAST_WITHOUT_DELAYS = "52492b9"
+WITHOUT_DELAYS = [name for name, one in RELEASES.items() if one.platform <= RELEASES[LAST_WITHOUT_DELAYS].platform]
 
 
 @pytest.fixture
@@ -30,17 +34,17 @@ def consume(node, environ, *subscription):
         return json.loads(TODAY.run(running, PROGRAMS / "delay.py", *subscription))
 
 
-def test_after_a_rollback_the_old_node_delivers_what_was_delayed(platform, tmp_path, tmp_path_factory):
-    old = extract(LAST_WITHOUT_DELAYS, tmp_path_factory.mktemp(LAST_WITHOUT_DELAYS))
+def test_after_a_rollback_the_old_node_delivers_what_was_delayed(platform, tmp_path, tree_of):
     environ = install(TODAY, platform, tmp_path)
     delayed = consume(TODAY, environ)
     assert delayed["failures"] == [2]
     query(platform, "UPDATE deliveries SET lease_until = lease_until - INTERVAL 1 HOUR")
 
-    assert consume(old, environ, delayed["subscription"])["seen"] == [2, 1]
+    assert consume(tree_of(LAST_WITHOUT_DELAYS), environ, delayed["subscription"])["seen"] == [2, 1]
     assert query(platform, "SELECT state, spent, phase FROM deliveries") == (("ACKED", 0, None),) * 2
 
 
+@pytest.mark.parametrize("release", WITHOUT_DELAYS, indirect=True)
 def test_a_released_node_gets_the_release_without_its_delay(release, platform, tmp_path):
     done = consume(release, install(release, platform, tmp_path))
 
@@ -49,3 +53,23 @@ def test_a_released_node_gets_the_release_without_its_delay(release, platform, t
     assert started[1] == 1
     # It has got its attempt back. It may have been sent again, even as the consumer stopped.
     assert unstarted in {("PENDING", 0), ("LEASED", 1), ("ACKED", 1)}
+
+
+@pytest.mark.parametrize("release", [name for name in RELEASES if name not in WITHOUT_DELAYS], indirect=True)
+def test_a_released_node_that_knows_delays_keeps_them(release, platform, tmp_path):
+    assert consume(release, install(release, platform, tmp_path))["failures"] == [2]
+
+
+def test_discards_are_found_on_a_node_that_cannot_list_by_id(platform, tmp_path, tree_of):
+    release = tree_of("88e6cd44")
+    environ = install(release, platform, tmp_path)
+    subscription_id = consume(release, environ)["subscription"]
+    query(platform, "UPDATE deliveries SET state = 'DISCARDED'")
+    (wanted,), _ = query(platform, "SELECT delivery_id FROM deliveries")
+
+    async def ask(running):
+        async with OrbitClient.from_environment(running) as client:
+            return await discarded_in_orbit(client, subscription_id, [wanted, "0" * 32])
+
+    with release.node(environ) as running:
+        assert asyncio.run(ask(running)) == {wanted}

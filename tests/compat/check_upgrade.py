@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
+from receiver.setup.migrate import STEPS
 from tests.compat.databases import broken_columns, columns, query, rows
 from tests.compat.releases import PROGRAMS, RELEASES, TODAY
 
@@ -155,6 +156,10 @@ def formats(platform, inbox):
 def test_the_release_has_stored_its_formats(release, site):
     stores = RELEASES[release.root.name]
     assert site.formats == (stores.platform, stores.receiver)
+
+
+def test_the_upgrade_reaches_todays_format_of_the_receiver(site):
+    assert formats(site.platform, site.inbox)[1] == STEPS[-1].version
 
 
 def test_stored_rows_are_unchanged_and_open(site):

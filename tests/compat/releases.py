@@ -24,6 +24,7 @@ RELEASES = {
     "a225e8d": Stores(platform="0016", receiver=1, window=None),
     "a9db0ec": Stores(platform="0027", receiver=2, window=64),
     "52492b9": Stores(platform="0036", receiver=3, window=1000),
+    "88e6cd44": Stores(platform="0041", receiver=4, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 

@@ -298,6 +298,23 @@ def worker(sh):
         accepted.extend(f"the payload {one}" for one in payloads if sh.program(submit, one).wait().code == 0)
 
 
+def outbox(sh):
+    sh("receiver quarantine redeliver")
+    sh("receiver dismiss")
+    if not sh.has("receiver outbox list"):
+        return
+    for name in ("retried", "discarded"):
+        row = f"'{name}', '', 'work', '{{}}', 2, '', NULL, 'refused', NULL, NULL, 'why', '2026-01-01', '2026-01-01'"
+        sql(INBOX, f"INSERT INTO receiver_outbox VALUES ({row})")
+    sh("receiver outbox list")
+    sh("receiver outbox list --json")
+    sh("receiver status # with refused tasks")
+    sh("receiver outbox retry retried")
+    sh("receiver outbox discard discarded")
+    sh("receiver outbox discard absent")
+    sh("receiver outbox resubmit")
+
+
 def schedules(sh):
     # Its first turn is a year away, whatever the date is.
     sh("orbit schedule create yearly nobody --every 365d --payload 1 --label shop=north")
@@ -339,7 +356,7 @@ def main():
         node = install(sh)
         for name in ("held", "consumed"):
             sh.values[name] = done(sh.program(subscribe))
-        for part in (tasks, queues, subscriptions, receiver, worker, schedules, administration):
+        for part in (tasks, queues, subscriptions, receiver, outbox, worker, schedules, administration):
             part(sh)
             if part.__name__ in sys.argv[1:]:
                 break
