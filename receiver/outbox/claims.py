@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.limits import Limits
 from receiver.inbox.access import sql
 from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
+from receiver.outbox.request import NO_QUEUE, valid_time
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,25 +31,29 @@ _SMALL_BYTES: Final = 1024
 _DUE: Final = (
     "FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6)"
-    " AND COALESCE(chosen_queue_id, $own) = $own ORDER BY due_at"
+    # No statement could name a key with half of a surrogate pair, so its row stays waiting.
+    " AND COALESCE(chosen_queue_id, $own) = $own AND HEX(operation_key) NOT REGEXP '^(..)*ED[AB]' ORDER BY due_at"
 )
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+# Texts are read as bytes, because those of an edited row need not be valid UTF-8.
+_NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
+_REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
 
 FIRST_DUE: Final = sql(
     f"""SELECT (SELECT due_at {_DUE.format("$own")} LIMIT 1), (SELECT due_at {_DUE.format("''")} LIMIT 1)"""
 )
 LOCK_DUE: Final = sql(
-    f"SELECT operation_key, request_sha256, IF(request_bytes <= {_SMALL_BYTES}, request, NULL), request_bytes, trace,"
+    f"SELECT {_NAMES}, IF(LENGTH(request) <= {_SMALL_BYTES}, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL"
     f" {_DUE.format('$queue_id')} LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-REQUESTS: Final = sql(f"SELECT operation_key, request FROM {_BY_KEY} {_THESE}")
+REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM {_BY_KEY} {_THESE}")
 POSTPONE: Final = sql(
     f"UPDATE {_BY_KEY} SET due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND,"
     f" chosen_queue_id = COALESCE(chosen_queue_id, $chosen) {_THESE}"
 )
-LOCK_THESE: Final = sql(f"SELECT operation_key, request_sha256, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
+LOCK_THESE: Final = sql(f"SELECT {_NAMES}, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_SUBMITTED: Final = sql(
     f"UPDATE {_BY_KEY} SET state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
     f" due_at = UTC_TIMESTAMP(6) {_THESE}"
@@ -61,10 +65,10 @@ class Claimed(NamedTuple):
     """A row that is to be submitted. `old_since` is its time, but only if that is beyond Orbit's shortest retention."""
 
     key: str
-    sha256: str
-    request: str
+    sha256: bytes
+    request: bytes
     size: int
-    trace: str | None
+    trace: bytes | None
     old_since: datetime | None
     has_chosen_queue: bool
 
@@ -72,7 +76,8 @@ class Claimed(NamedTuple):
 async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
     """Return which of this queue and NO_QUEUE have due rows, first the one that has waited longer."""
     (times,) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
-    return [name for _, name in sorted(one for one in zip(times, (queue_id, NO_QUEUE), strict=True) if one[0])]
+    due = [(valid_time(at), name) for at, name in zip(times, (queue_id, NO_QUEUE), strict=True) if at]
+    return [name for _, name in sorted(due)]
 
 
 async def claim(transaction: Transaction, queue_id: str, most: int, *, own: str, choose: bool) -> list[Claimed]:
@@ -85,7 +90,7 @@ async def claim(transaction: Transaction, queue_id: str, most: int, *, own: str,
     for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, {"queue_id": queue_id, "own": own, "most": most})):
         if (size := size + row.size) > BATCH_BYTES and rows:
             break
-        rows.append(row)
+        rows.append(row._replace(old_since=row.old_since and valid_time(row.old_since)))
     if large := [row.key for row in rows if row.size > _SMALL_BYTES]:
         texts = dict(await transaction.fetch(REQUESTS, {"queue_id": queue_id, "keys": large}))
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]

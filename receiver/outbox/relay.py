@@ -13,6 +13,7 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.backoff import reconnect_delay
+from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
@@ -144,9 +145,10 @@ class Relay:
             if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
                 outcomes[row] = FORGOTTEN
                 continue
+            trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
-                tasks[row] = row.key, task_in(row.request, self._queue_id), TraceContext.of_text(row.trace)
-            except msgspec.MsgspecError:
+                tasks[row] = row.key, task_in(row.request, self._queue_id), trace
+            except (InvalidJSON, msgspec.MsgspecError):
                 outcomes[row] = DAMAGED
         results = await self._client.submit_many(tasks.values())
         return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+from datetime import datetime
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypedDict, cast
+from typing import Any, Final, TypedDict, cast
 
 import msgspec
 
@@ -19,9 +20,6 @@ from orbit.protocol.json.values import parse_key
 from orbit.sdk import InvalidRequest, Limits, OrbitClient
 from orbit.sdk.submission import task_of
 from receiver.handler.transaction import CURRENT
-
-if TYPE_CHECKING:
-    from datetime import datetime
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 NO_QUEUE: Final = ""
@@ -90,9 +88,16 @@ def row_of(
     }
 
 
-def task_in(request: str, queue_id: str) -> SubmitTask:
-    """Read the column `request`. Raises msgspec.MsgspecError if somebody has damaged it."""
-    return _decode(_opening(queue_id or _ANY_QUEUE) + request[1:])
+def task_in(request: str | bytes, queue_id: str) -> SubmitTask:
+    """Read the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
+    text = _opening(queue_id or _ANY_QUEUE).encode() + (request.encode() if isinstance(request, str) else request)[1:]
+    strict.parse(text, max_bytes=len(text))  # as in `row_of`; msgspec alone has no limit for nesting
+    return _decode(text)
+
+
+def valid_time(value: datetime | str) -> datetime:
+    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time."""
+    return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone
 
 
 def _written(task: SubmitTask) -> bytes:

@@ -12,7 +12,7 @@ from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.event_sql import NOW
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox.outcome import State
-from receiver.outbox.request import NO_QUEUE
+from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.setup.binding import DATABASE_ID
 
 if TYPE_CHECKING:
@@ -26,34 +26,42 @@ CALL_S: Final = 10.0
 MOST: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
 
-_ENTRY: Final = "operation_key, state, handler, created_at, task_id, reason, queue_id, due_at, chosen_queue_id"
+# Texts are read as bytes, because those of an edited row need not be valid UTF-8.
+_ENTRY: Final = ", ".join(
+    name if name.endswith("_at") else f"CAST({name} AS BINARY)"
+    for name in "operation_key state handler created_at task_id reason queue_id due_at chosen_queue_id".split()  # noqa: SIM905
+)
+_COUNTED: Final = "CAST(operation_key AS BINARY), created_at, CAST(reason AS BINARY) AS reason"
 _BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
-_CHANGE: Final = "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
+_CHANGE: Final = "receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _OPEN: Final = "state IN ('waiting', 'refused')"
 
 RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT {MOST}")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
-GROUPS: Final = sql(f"SELECT DISTINCT state, queue_id FROM receiver_outbox LIMIT {MOST}")
+GROUPS: Final = sql(
+    f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
+)
 COUNT: Final = sql(
-    "SELECT COUNT(*), TIMESTAMPDIFF(MICROSECOND, MIN(created_at), UTC_TIMESTAMP(6)), MAX(reason) FROM"
-    f" ((SELECT operation_key, created_at, reason FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
-    f" (SELECT operation_key, created_at, reason FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
+    "SELECT COUNT(*), MIN(created_at), MAX(reason) FROM"
+    f" ((SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
+    f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
 """A row that has failed goes to the end of the line, so the last one is read too."""
 PAGE: Final = sql(
-    f"SELECT {_ENTRY} FROM {_BY_STATE} AND (due_at > $at OR due_at = $at AND operation_key > $after)"
-    f" AND due_at < $before ORDER BY due_at, operation_key LIMIT {MOST}"
+    f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
+    f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
 )
 KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
 RETRY: Final = sql(
-    f"{_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
+    f"UPDATE IGNORE {_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
     f" reason = NULL, chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
     f" {_THESE} AND {_OPEN}"
 )
-"""With its new time, a refused row is not refused again for its age: the person has decided that."""
-DISCARD: Final = sql(f"{_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
-RESUBMIT: Final = sql(f"{_CHANGE}, state = 'waiting' {_THESE} AND state = 'submitted'")
+"""With its new time, a refused row is not refused again for its age: the person has decided that. IGNORE lets a
+waiting row keep an impossible date."""
+DISCARD: Final = sql(f"UPDATE {_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
+RESUBMIT: Final = sql(f"UPDATE {_CHANGE}, state = 'waiting' {_THESE} AND state = 'submitted'")
 ANSWERED: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
@@ -78,6 +86,10 @@ class Entry(NamedTuple):
     def queue(self) -> str:
         """The queue that the task is for, or NO_QUEUE while that is open."""
         return self.chosen_queue_id or self.queue_id
+
+
+def _entry(key: str, state: str, handler: str, created_at: datetime | str, *rest: Any) -> Entry:
+    return Entry(key, state, handler, valid_time(created_at), *rest)
 
 
 class Summary(NamedTuple):
@@ -125,13 +137,13 @@ class Outbox:
         for state, queue_id in groups:
             if state not in {State.WAITING, State.REFUSED}:
                 continue
-            ((count, age_us, reason),) = await self._rows.fetch(COUNT, state=state, queue_id=queue_id)
+            ((count, oldest, reason),) = await self._fetch(COUNT, state=state, queue_id=queue_id)
             if state == State.REFUSED:
                 found = found._replace(refused=found.refused + min(count, MOST))
             elif count:
                 found = found._replace(
                     waiting=found.waiting + min(count, MOST),
-                    behind_s=max(found.behind_s, age_us / 1e6),
+                    behind_s=max(found.behind_s, (await self.now() - valid_time(oldest)).total_seconds()),
                     reason=found.reason or reason,
                     unserved=found.unserved + (() if queue_id in served else (queue_id,)),
                 )
@@ -139,7 +151,7 @@ class Outbox:
 
     async def keyed(self, *keys: str) -> list[Entry]:
         """Return the rows with these keys."""
-        return [Entry(*row) for row in await if_migrated(self._rows.fetch(KEYED, keys=list(keys))) or ()]
+        return [_entry(*row) for row in await if_migrated(self._fetch(KEYED, keys=list(keys))) or ()]
 
     async def own(self, entries: Sequence[Entry]) -> list[Entry]:
         """Leave out the rows about which the receiver of another queue must decide."""
@@ -149,9 +161,11 @@ class Outbox:
     async def pages(self, *states: State, before: datetime | None = None) -> AsyncIterator[list[Entry]]:
         """Return the rows in these states, queue by queue, in the order of `due_at`, and only those `before` a time."""
         for state, queue_id in await self._groups():
-            place: dict[str, Any] = {"at": datetime.min, "after": "", "before": before or datetime.max}  # noqa: DTZ901
-            while state in states and (rows := await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **place)):
-                yield (page := [Entry(*row) for row in rows])
+            place: dict[str, Any] = {"at": None, "after": "", "before": before or datetime.max}  # noqa: DTZ901
+            while state in states and (rows := await self._fetch(PAGE, state=state, queue_id=queue_id, **place)):
+                yield (page := [_entry(*row) for row in rows])
+                if len(page) < MOST:
+                    break
                 place |= {"at": page[-1].due_at, "after": page[-1].key}
 
     async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
@@ -196,8 +210,12 @@ class Outbox:
         """Delete rows that were submitted or discarded. Return their number."""
         return await self._change(REMOVE, entries)
 
-    async def _groups(self) -> list[tuple[str, str]]:
-        return await if_migrated(self._rows.fetch(GROUPS)) or []
+    async def _groups(self) -> list[list[str]]:
+        return await if_migrated(self._fetch(GROUPS)) or []
+
+    async def _fetch(self, statement: Statement, **given: Parameter) -> list[list[Any]]:
+        rows = await self._rows.fetch(statement, **given)
+        return [[one.decode(errors="replace") if isinstance(one, bytes) else one for one in row] for row in rows]
 
     async def _change(self, statement: Statement, entries: Sequence[Entry], **more: Parameter) -> int:
         count = 0

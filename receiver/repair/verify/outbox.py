@@ -7,7 +7,7 @@ from datetime import UTC
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import HTTPError
+from orbit.sdk import HTTPError, InvalidRequest
 from receiver.repair.verify.rules import Fault, Problem
 
 if TYPE_CHECKING:
@@ -43,9 +43,10 @@ async def lost_tasks(
 
 async def _refusal(client: OrbitClient, entry: Entry) -> str | None:
     """Return None if Orbit has the task, and otherwise the code with which it refuses to show it."""
-    assert entry.task_id is not None
     try:
-        await client.get_task(entry.task_id)
+        await client.get_task(entry.task_id or "")
+    except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back
+        return "NOT_FOUND"
     except HTTPError as error:
         if error.code not in {"NOT_FOUND", "PERMISSION_DENIED"}:
             raise
