@@ -330,13 +330,16 @@ class OrbitClient(ScheduleMethods):
         state: DeliveryState | None = None,
         after: str | None = None,
         limit: int | None = None,
+        ids: Iterable[str] | None = None,
     ) -> DeliveryPage:
         """Return one page of a subscription's deliveries, oldest first, without events and secrets. Safe to repeat.
 
-        With `state`, only those in this state. `after` is the `next` of the previous page.
+        With `state`, only those in this state. With 1 to 100 `ids`, only those deliveries; a node older than 0.4.0
+        refuses that as INVALID_ARGUMENT. `after` is the `next` of the previous page.
         """
-        path = f"{_subscription(subscription_id)}/deliveries"
-        return await self._http.call("GET", path, DeliveryPage, query=query_of(state=state, after=after, limit=limit))
+        among = None if ids is None else ",".join(checked_id(one, "ids") for one in ids)
+        query = query_of(state=state, after=after, limit=limit, ids=among)
+        return await self._http.call("GET", f"{_subscription(subscription_id)}/deliveries", DeliveryPage, query=query)
 
     async def list_replay(
         self,

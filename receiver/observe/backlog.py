@@ -6,13 +6,14 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import DeliveryState
+from orbit.sdk import DeliveryState, ErrorCode, HTTPError
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 PAGE: Final = 200
 """At most this many deliveries are read at a time."""
+IDS: Final = 100
+"""Orbit takes at most this many ids in one question."""
 
 AGAIN: Final = 3
 """From this attempt on, it is no coincidence that an event is not acknowledged."""
@@ -120,8 +123,14 @@ async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[De
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
     """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
-    discarded = await deliveries_in(client, subscription_id, DeliveryState.DISCARDED) if among else []
-    return {one.delivery_id for one in discarded}.intersection(among)
+    ask, ids = partial(client.list_deliveries, subscription_id, state=DeliveryState.DISCARDED, limit=IDS), list(among)
+    try:
+        found = [one for at in range(0, len(ids), IDS) for one in (await ask(ids=ids[at : at + IDS])).deliveries]
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
+            raise
+        found = await deliveries_in(client, subscription_id, DeliveryState.DISCARDED)
+    return {one.delivery_id for one in found}.intersection(among)
 
 
 async def deliveries_in(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:

@@ -3,6 +3,7 @@
 An event counts as stored when the inbox has it with the same digest. So nothing has to be marked after it has arrived
 again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
 event that is stored. The row of a discarded event is the record of that decision, so it stays and does not count.
+Such rows can be many, so the queries pass them by with the indexes `by_state` and `by_event`, if the table has these.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -47,6 +48,13 @@ _COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, q.times_seen, q.last_seen_at, q.event_id, q.task_id, q.detail,"
     f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
 )
+# These are the rows that are not discarded, those that were discarded last, and those of one delivery or event.
+_IDS: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
+_RECENT: Final = (
+    f"FROM ({_IDS} discarded_at IS NULL UNION {_IDS} delivery_id = $id UNION {_IDS} event_id = $id"
+    f" UNION ({_IDS} discarded_at IS NOT NULL ORDER BY discarded_at DESC LIMIT {2 * MOST})) AS recent"
+    " STRAIGHT_JOIN receiver_quarantine AS q ON delivery_id = id WHERE $scope"
+)
 _FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
 _AGAIN: Final = sql(
@@ -72,10 +80,10 @@ _ADD: Final = Statement(
     " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at",
     (*_KEY, *_VALUES),
 )
-_LIST: Final = sql(f"SELECT {_COLUMNS} {_MINE} {_FIRST}")
+_LIST: Final = sql(f"SELECT {_COLUMNS} {_RECENT} {_FIRST}")
 _WAITING: Final = sql(f"SELECT {_COLUMNS} {_WAITS} {_FIRST}")
 _ABOUT: Final = sql(
-    f"SELECT {_COLUMNS} {_MINE} AND NOT {_IS_STORED}"
+    f"SELECT {_COLUMNS} {_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_HEAD})) {_FIRST}"
 )
 _READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
@@ -90,7 +98,8 @@ OPEN_IDS: Final = sql(f"SELECT delivery_id, reason, event_id, task_id, recorded_
 """Find the ids of all events that wait for a person. There are about `MOST` at most."""
 _DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
 _DISCARDED_AMONG: Final = sql(
-    f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL AND event_id IN ($ids) AND NOT {_IS_STORED}"
+    f"SELECT /*+ INDEX(q by_event) */ event_id {_MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
+    f" AND NOT {_IS_STORED}"
 )
 FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
 
@@ -174,7 +183,7 @@ class Quarantine:
 
     async def entries(self) -> list[Entry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
-        return [_entry(row) for row in await self._fetch(_LIST, most=2 * MOST)]
+        return [_entry(row) for row in await self._fetch(_LIST, id="", most=2 * MOST)]
 
     async def waiting(self, most: int) -> list[Entry]:
         """Return the entries that wait for a person, the last seen first."""

@@ -376,6 +376,21 @@ def page(only: DeliveryState | None) -> Statement:
     return compile_statement(union_all(*parts).order_by(text("delivery_no")).limit(bindparam("page")))
 
 
+AMONG: Final = compile_statement(
+    select(*_SHOWN)
+    .with_hint(deliveries, "FORCE INDEX (uq_deliveries_id)", "mysql")
+    .where(
+        _D.delivery_id.in_(bindparam("delivery_ids", expanding=True)),
+        _D.subscription_id == bindparam("subscription_id"),
+        _D.state.in_(bindparam("states", expanding=True)),
+        _D.delivery_no > bindparam("after"),
+    )
+    .order_by(_D.delivery_no)
+    .limit(bindparam("page"))
+)
+"""One page of the deliveries with given ids. It reads one row for each id."""
+
+
 def _aware(moment: datetime | None) -> datetime | None:
     """Add the time zone UTC to a time from the database."""
     return None if moment is None else moment.replace(tzinfo=UTC)

@@ -100,10 +100,12 @@ async def list_page(
     limit: int,
     *,
     state: DeliveryState | None = None,
+    ids: list[str] | None = None,
 ) -> http_tasks.DeliveryPage:
     """Return one page of a subscription's deliveries, oldest first, in one state or in any.
 
-    `after` is the `next` of the previous page. It stays valid if the deliveries of that page change their state.
+    With `ids`, the page only has deliveries with these ids. `after` is the `next` of the previous page. It stays valid
+    if the deliveries of that page change their state.
 
     The caller's permission was already checked. Raises ApiError NOT_FOUND or PERMISSION_DENIED, and InvalidValue for an
     invalid `after`. Safe to cancel.
@@ -118,7 +120,11 @@ async def list_page(
             if found is None:
                 raise InvalidValue("after", "must be the next of a page of this subscription")
             start = found[0]
-        return await tx.fetch(sql.page(state), {"subscription_id": subscription_id, "after": start, "page": limit + 1})
+        wanted: dict[str, Any] = {"subscription_id": subscription_id, "after": start, "page": limit + 1}
+        if ids is None:
+            return await tx.fetch(sql.page(state), wanted)
+        states = [one.value for one in DeliveryState if state in {None, one}]
+        return await tx.fetch(sql.AMONG, {**wanted, "delivery_ids": ids, "states": states})
 
     rows = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
     deliveries, more = page_of([_shown(row) for row in rows], limit, lambda one: one.delivery_id)

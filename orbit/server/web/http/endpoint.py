@@ -78,6 +78,20 @@ class Query:
         return cls(name=name, description=description, schema=schema, parse=parse)
 
     @classmethod
+    def ids(cls, name: str, most: int, description: str) -> Query:
+        """Return a parameter whose value is a list of 1 to `most` ids."""
+        pattern = f"[0-9a-f]{{32}}(,[0-9a-f]{{32}}){{0,{most - 1}}}"
+
+        def parse(text: str) -> list[str]:
+            if re.fullmatch(pattern, text) is None:
+                raise InvalidValue(name, f"must be 1 to {most} ids, separated by commas")
+            return text.split(",")
+
+        return cls(
+            name=name, description=description, schema={"type": "string", "pattern": f"^{pattern}$"}, parse=parse
+        )
+
+    @classmethod
     def number(cls, name: str, most: int, description: str, **more: int) -> Query:
         """Return a parameter whose value is from 1 to `most`. `more` is for its schema."""
 

@@ -49,8 +49,8 @@ async def _create_subscription(call: Call) -> Answer:
 
 
 async def _list_deliveries(call: Call) -> Answer:
-    state = call.query.get("state")
-    page = await administration.list_page(call.platform, call.caller, call.id, *place(call, None), state=state)
+    state, ids = call.query.get("state"), call.query.get("ids")
+    page = await administration.list_page(call.platform, call.caller, call.id, *place(call, None), state=state, ids=ids)
     if is_first_sdk(call.headers):
         page = replace(page, deliveries=[one for one in page.deliveries if one.state is not DeliveryState.DISCARDED])
     return Answer(page)
@@ -190,7 +190,11 @@ ENDPOINTS: Final = (
         permission=Permission.EVENTS_READ,
         handler=_list_deliveries,
         response=DeliveryPage,
-        query=(Query.choice("state", DeliveryState, "Only deliveries in this state. By default all."), *PAGING),
+        query=(
+            Query.choice("state", DeliveryState, "Only deliveries in this state. By default all."),
+            Query.ids("ids", 100, "Only deliveries with these ids, which are separated by commas."),
+            *PAGING,
+        ),
     ),
     Endpoint(
         method="POST",
