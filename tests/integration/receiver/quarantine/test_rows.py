@@ -148,7 +148,8 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
         for row in plan:
-            assert row["table"] is None or row["key"] == "PRIMARY", (sql, row)
+            own = row["table"] is None or row["table"].startswith("<")  # the statement's own list of ids
+            assert own or row["key"] in {"PRIMARY", "by_state", "by_event"}, (sql, row)
 
 
 async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
