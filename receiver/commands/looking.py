@@ -19,8 +19,8 @@ from receiver.commands.errors import sentence
 from receiver.commands.run import say
 from receiver.handler.call import VARIABLE
 from receiver.inbox.look import CALL_S, Look
-from receiver.observe.backlog import discarded_in_orbit
 from receiver.quarantine.rows import Quarantine, State
+from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import WRONG, load_consume
 from receiver.setup.subscribe import located
 

@@ -38,11 +38,11 @@ from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
-from receiver.observe.backlog import PAGE, cause_of, deliveries_in, tried_deliveries
+from receiver.observe.backlog import cause_of
 from receiver.quarantine.refusal import KEPT, Refused, different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
-from receiver.restore.frozen import frozen
+from receiver.restore.deliveries import PAGE, deliveries_in, frozen, tried_deliveries
 from receiver.settings import load, load_consume
 from receiver.setup.binding import check_binding
 from receiver.setup.names import names_of

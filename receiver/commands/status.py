@@ -26,11 +26,12 @@ from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
-from receiver.observe.backlog import discarded_in_orbit, read_backlog
+from receiver.observe.backlog import read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
+from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.fence import is_paused
 from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.settings import load_consume

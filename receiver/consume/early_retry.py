@@ -22,8 +22,8 @@ from receiver.inbox.access import if_migrated
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.queue import Entry
-from receiver.observe.backlog import DISCARDED, discarded_in_orbit
-from receiver.restore.frozen import frozen
+from receiver.observe.backlog import DISCARDED
+from receiver.restore.deliveries import discarded_in_orbit, frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

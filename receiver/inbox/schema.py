@@ -94,6 +94,8 @@ receiver_quarantine: Final = Table(
     _time("first_seen_at", comment="第一次被拒绝的时间，数据库时钟的 UTC"),
     _time("last_seen_at", comment="最近一次被拒绝的时间，数据库时钟的 UTC"),
     _time("discarded_at", nullable=True, comment="有人决定放弃该事件的时间，未放弃时为 NULL"),
+    Index("by_state", "consumer_name", "queue_id", "discarded_at"),
+    Index("by_event", "consumer_name", "queue_id", "event_id"),
     comment="Result Inbox, version 2",  # `receiver migrate` takes the highest version of all comments
     **_OPTIONS,
 )

@@ -10,8 +10,7 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.look import TooLarge
-from receiver.observe.backlog import tried_deliveries
-from receiver.restore.frozen import frozen
+from receiver.restore.deliveries import frozen, tried_deliveries
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

@@ -7,5 +7,5 @@ watch       repeats these checks while a receiver runs
 recovery    what that receiver does before a check, and after a loss
 replay      reads events from Orbit, and stores those that are missing
 excused     which events need not be stored
-frozen      reads Orbit's copies of events
+deliveries  reads deliveries and their events from Orbit
 """

@@ -15,8 +15,8 @@ import msgspec
 from orbit.protocol.json.values import parse_time
 from receiver.inbox import state
 from receiver.inbox.access import if_migrated
+from receiver.restore.deliveries import frozen
 from receiver.restore.excused import read_excuses
-from receiver.restore.frozen import frozen
 from receiver.setup.binding import unless_older
 from receiver.setup.names import names_of
 

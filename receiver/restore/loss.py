@@ -13,8 +13,8 @@ import msgspec
 from orbit.protocol.http.acknowledged import Checkpoint
 from receiver.inbox import event_sql, state
 from receiver.inbox.access import if_migrated
+from receiver.restore.deliveries import frozen
 from receiver.restore.excused import read_excuses
-from receiver.restore.frozen import frozen
 from receiver.restore.gone import Gone
 from receiver.setup.binding import unless_older
 from receiver.setup.names import names_of

@@ -19,5 +19,7 @@ CREATE TABLE receiver_quarantine (
   first_seen_at DATETIME(6) NOT NULL COMMENT '第一次被拒绝的时间，数据库时钟的 UTC',
   last_seen_at DATETIME(6) NOT NULL COMMENT '最近一次被拒绝的时间，数据库时钟的 UTC',
   discarded_at DATETIME(6) NULL COMMENT '有人决定放弃该事件的时间，未放弃时为 NULL',
-  PRIMARY KEY (consumer_name, queue_id, delivery_id)
+  PRIMARY KEY (consumer_name, queue_id, delivery_id),
+  KEY by_event (consumer_name, queue_id, event_id),
+  KEY by_state (consumer_name, queue_id, discarded_at)
 ) ENGINE = InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin COMMENT = 'Result Inbox, version 2';

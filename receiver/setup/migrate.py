@@ -14,18 +14,22 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from importlib import resources
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from sqlalchemy.schema import CreateIndex
 
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.connection.session import for_server
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.access import sql
-from receiver.inbox.schema import FENCE_SHAPE, OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE
+from receiver.inbox.schema import FENCE_SHAPE, OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE, receiver_quarantine
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -91,12 +95,22 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
         while True:
             version = await lane.read(lambda tx: _examine(tx, steps, lock=not check), budget_s=CALL_S)
             left = [step for step in steps if step.version > version]
-            if check or not left:
-                return left if check else done
+            if check:
+                return left
+            if not left:
+                await _add_indexes(lane)
+                return done
             if done and left[0] is done[-1]:
                 raise MigrationRefused(f"the step to version {left[0].version} has not set the version; report this")
             await define(lane, left[0].statement, budget_s=CALL_S)
             done.append(left[0])
+
+
+async def _add_indexes(lane: Lane) -> None:
+    """An older quarantine lacks its indexes. They only save time, so an account without INDEX can migrate too."""
+    for index in receiver_quarantine.indexes:
+        with suppress(NotCommitted):  # the index exists, or the account may not create it
+            await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_S)
 
 
 async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:

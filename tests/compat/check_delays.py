@@ -7,7 +7,7 @@ import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sdk import OrbitClient
-from receiver.observe.backlog import discarded_in_orbit
+from receiver.restore.deliveries import discarded_in_orbit
 from tests.compat.databases import query
 from tests.compat.releases import PROGRAMS, RELEASES, TODAY
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
-from receiver.observe.backlog import deliveries_in
 from receiver.repair import RepairRefused
+from receiver.restore.deliveries import deliveries_in
 
 if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient

@@ -7,9 +7,8 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import DeliveryState
-from receiver.observe.backlog import delivery_pages
 from receiver.repair.verify.rules import Fault, Problem
-from receiver.restore.frozen import frozen
+from receiver.restore.deliveries import delivery_pages, frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:

@@ -55,7 +55,7 @@ async def test_init_works_beside_alembic_and_leaves_it_nothing_to_do(project, re
 @pytest.mark.parametrize("way", ["create_all", "revision"])
 async def test_tables_from_the_metadata_are_those_of_init(ran, way, project, receiver, variables):
     names = [name for row in await receiver.sql("SHOW TABLES") for name in row.values()]
-    of_init = [await receiver.sql(f"SHOW CREATE TABLE {name}") for name in names]
+    of_init = [await definition(receiver, name) for name in names]
     await receiver.sql(f"DROP TABLE {', '.join(names)}")
     await receiver.sql("ALTER DATABASE CHARACTER SET latin1")
     if way == "create_all":
@@ -64,7 +64,7 @@ async def test_tables_from_the_metadata_are_those_of_init(ran, way, project, rec
         await autogenerate(project(WITH_METADATA))
         await asyncio.to_thread(command.check, project(WITH_METADATA))
 
-    assert [await receiver.sql(f"SHOW CREATE TABLE {name}") for name in names] == of_init
+    assert [await definition(receiver, name) for name in names] == of_init
     answers = await ran("doctor", "migrate --check", variables=variables)
     assert [answer.code for answer in answers] == [0, 0], answers
 
@@ -74,3 +74,10 @@ async def test_a_revision_brings_the_indexes_to_tables_of_an_earlier_release(pro
     await receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
     await autogenerate(project(WITH_METADATA))
     assert await receiver.sql("SHOW CREATE TABLE receiver_inbox") == of_init
+
+
+async def definition(receiver, name):
+    """Return the lines of a table's definition. SQLAlchemy creates its indexes in any order."""
+    (shown,) = await receiver.sql(f"SHOW CREATE TABLE {name}")
+    lines = [line.rstrip(",") for line in shown["Create Table"].splitlines()]
+    return sorted(lines, key=lambda line: line if line.startswith("  KEY") else "")

@@ -78,7 +78,7 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
     assert [
         row[1:4]
         for row in await admin.sql(receiver_dsns.admin, KEYS)
-        if row[1] not in {"by_task", "by_time", "by_state"}
+        if row[1] not in {"by_task", "by_time", "by_state", "by_event"}
     ] == [
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),

@@ -57,6 +57,14 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
     assert await answer(old.run, "--check") == (0, "version=5\n", [NOTHING])
 
 
+async def test_an_older_quarantine_gets_its_indexes_if_the_account_may_create_them(old: ReceiverDSNs) -> None:
+    await migrate(old.init)
+    await admin.sql(old.admin, "ALTER TABLE receiver_quarantine DROP KEY by_event")
+    for dsn, expected in ((old.run, {"PRIMARY", "by_state"}), (old.admin, {"PRIMARY", "by_state", "by_event"})):
+        assert list(await migrate(dsn)) == []
+        assert {row[2] for row in await admin.sql(old.admin, "SHOW INDEX FROM receiver_quarantine")} == expected
+
+
 async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
     await init(receiver_dsns.init)
     assert list(await migrate(receiver_dsns.run, check=True)) == []

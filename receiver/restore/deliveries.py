@@ -1,0 +1,78 @@
+"""Read a subscription's deliveries and their frozen events from Orbit, page by page."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec import UNSET
+
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from orbit.sdk import DeliveryState, ErrorCode, HTTPError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Collection, Sequence
+
+    from orbit.sdk import DeliveryRecord, OrbitClient
+
+PAGE: Final = 200
+"""At most this many deliveries are read at a time."""
+IDS: Final = 100
+"""Orbit takes at most this many ids in one question."""
+
+
+async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
+    """Return all that were sent, and are neither acknowledged nor discarded. Raises OrbitError. Safe to cancel."""
+    found: dict[str, DeliveryRecord] = {}
+    # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
+    for state in (*_WAITING, DeliveryState.PENDING, DeliveryState.EXPIRED):
+        async for page in delivery_pages(client, subscription_id, state):
+            tried = {one.delivery_id: one for one in page if one.epoch or state is DeliveryState.EXPIRED}
+            if not tried:  # Orbit sends the oldest first, so the rest is the backlog, which can be long
+                break
+            found |= tried
+    return list(found.values())
+
+
+async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
+    """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
+    ask, ids = partial(client.list_deliveries, subscription_id, state=DeliveryState.DISCARDED, limit=IDS), list(among)
+    try:
+        found = [one for at in range(0, len(ids), IDS) for one in (await ask(ids=ids[at : at + IDS])).deliveries]
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
+            raise
+        found = await deliveries_in(client, subscription_id, DeliveryState.DISCARDED)
+    return {one.delivery_id for one in found}.intersection(among)
+
+
+async def deliveries_in(client: OrbitClient, subscription_id: str, state: DeliveryState) -> list[DeliveryRecord]:
+    """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
+    return [one async for page in delivery_pages(client, subscription_id, state) for one in page]
+
+
+async def delivery_pages(
+    client: OrbitClient, subscription_id: str, state: DeliveryState | None = None
+) -> AsyncIterator[list[DeliveryRecord]]:
+    """Yield all deliveries, or those in one state, oldest first. Raises OrbitError. Safe to cancel."""
+    after: str | None = None
+    while True:
+        page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE)
+        yield page.deliveries
+        if page.next is UNSET:
+            return
+        after = page.next
+
+
+async def frozen(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
+    """Yield those of the events that Orbit has and that are valid. Raises OrbitError. Safe to cancel."""
+    while event_ids:
+        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE]))).texts
+        event_ids = event_ids[len(texts) :]
+        for text in filter(None, texts):
+            try:
+                event = Event.parse(text.encode())
+            except (InvalidJSON, InvalidValue):
+                continue
+            yield event
