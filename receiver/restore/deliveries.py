@@ -26,7 +26,7 @@ async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[De
     """Return all that were sent, and are neither acknowledged nor discarded. Raises OrbitError. Safe to cancel."""
     found: dict[str, DeliveryRecord] = {}
     # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
-    for state in (*_WAITING, DeliveryState.PENDING, DeliveryState.EXPIRED):
+    for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.PENDING, DeliveryState.EXPIRED):
         async for page in delivery_pages(client, subscription_id, state):
             tried = {one.delivery_id: one for one in page if one.epoch or state is DeliveryState.EXPIRED}
             if not tried:  # Orbit sends the oldest first, so the rest is the backlog, which can be long
