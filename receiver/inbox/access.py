@@ -1,4 +1,4 @@
-"""How everything but the store's transaction uses the tables: write a statement, read, page, and try again."""
+"""Helpers for the receiver's tables: write a statement, read rows, page through them, and try again."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float 
 
 
 async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
-    """Return None if a table of `receiver migrate` does not exist, `or_denied` to the account."""
+    """Return None if a table of `receiver migrate` is missing or, with `or_denied`, the account may not use it."""
     try:
         return await reading
     except (NotCommitted, StatementFailed) as error:
