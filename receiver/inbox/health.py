@@ -13,7 +13,6 @@ import asyncio
 import random
 import time
 from contextlib import suppress
-from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted
@@ -35,22 +34,14 @@ LONGEST_PROBE_S: Final = 30.0
 _log: Final = get_logger(__name__)
 
 
-class DatabaseState(Enum):
-    """See the top of this module."""
-
-    AVAILABLE = auto()
-    DOUBTFUL = auto()
-    OUTAGE = auto()
-
-
 class Health:
     """Knows the database's state, and the events whose COMMIT got no answer. Its waits are safe to cancel."""
 
     def __init__(self) -> None:
         self.in_doubt: dict[str, float] = {}
-        """Since when each event is in doubt, by id and oldest first, on `time.monotonic()`."""
+        """The `time.monotonic()` since which each event has been in doubt, by its id and oldest first."""
         self.outages = 0
-        """How many have begun."""
+        """The number of outages that have begun."""
         self.reason = ""
         """What a person must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
@@ -60,16 +51,9 @@ class Health:
         self._idle = True
 
     @property
-    def state(self) -> DatabaseState:
-        """The state now."""
-        if self._outage.is_set():
-            return DatabaseState.OUTAGE
-        return DatabaseState.DOUBTFUL if self._doubts else DatabaseState.AVAILABLE
-
-    @property
     def outage(self) -> bool:
         """Whether no events can be stored now."""
-        return self.state is DatabaseState.OUTAGE
+        return self._outage.is_set()
 
     @property
     def oldest_doubt_s(self) -> float:
@@ -86,7 +70,7 @@ class Health:
             self._begin_outage()
 
     def unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Record a failure after which it is unknown whether `event` is committed. That of a group counts once."""
+        """Record a failure after which it is unknown whether `event` is committed. A group's failure counts once."""
         if len(self.in_doubt) < IN_DOUBT_MAX:
             self.in_doubt.setdefault(event.event_id, time.monotonic())
         self._doubts += self._last_doubt is None or self._last_doubt[1] is not failure

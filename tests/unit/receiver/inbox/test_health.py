@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.inbox.health import IDLE_S, IN_DOUBT_MAX, DatabaseState, Health, probe_delay
+from receiver.inbox.health import IDLE_S, IN_DOUBT_MAX, Health, probe_delay
 from tests.support.processes.waiting import until
 from tests.support.receiver.scripted_store import LOCKED, REFUSED
 from tests.support.timeouts import time_out
@@ -40,7 +40,7 @@ class Rig:
 
     async def outage(self):
         self.health.failed(REFUSED)
-        await until(lambda: self.health.state is DatabaseState.AVAILABLE)
+        await until(lambda: not self.health.outage)
 
 
 @asynccontextmanager
@@ -80,12 +80,13 @@ async def test_the_next_outage_begins_with_a_short_wait_only_after_a_stored_even
 
 
 def test_three_unconfirmed_results_in_a_row_are_an_outage_and_those_of_one_group_count_once():
-    health, states = Health(), []
-    for failure in (CommitUnconfirmed(None, 1), None, CommitUnconfirmed(None, 2), LOCKED, CommitUnconfirmed(None, 3)):
+    health = Health()
+    for failure in (CommitUnconfirmed(None, 1), None, CommitUnconfirmed(None, 2), LOCKED):
         for number in range(5):
             health.stored([]) if failure is None else health.unconfirmed(an_event(number), failure)
-        states.append(health.state.name)
-    assert states == ["DOUBTFUL", "AVAILABLE", "DOUBTFUL", "DOUBTFUL", "OUTAGE"]
+        assert not health.outage
+    health.unconfirmed(an_event(0), CommitUnconfirmed(None, 3))
+    assert health.outage
 
 
 def test_an_event_is_in_doubt_until_its_outcome_is_known_and_their_number_is_limited():
