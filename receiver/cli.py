@@ -38,7 +38,7 @@ from receiver.commands.replay import replay
 from receiver.commands.reprocess import reprocess
 from receiver.commands.run import FAILURE, INTERRUPTED, USAGE, fail, log_level_option, read_settings, run, say
 from receiver.commands.show import show
-from receiver.commands.status import status
+from receiver.commands.status import http_option, status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
 from receiver.consume.demo import demo
@@ -77,21 +77,10 @@ def main(context: click.Context) -> None:
     os.environ.update(read_settings(partial(from_django, stores=context.invoked_subcommand in _STORING)))
 
 
-main.add_command(bind)
-main.add_command(completion)
-main.add_command(dismiss)
-main.add_command(doctor)
-main.add_command(migrate)
-main.add_command(outbox)
-main.add_command(prune)
-main.add_command(quarantine)
-main.add_command(replay)
-main.add_command(verify)
-main.add_command(rebuild_view)
-main.add_command(reprocess)
-main.add_command(status)
-main.add_command(show)
-main.add_command(tail)
+_READING: Final = (completion, doctor, show, status, tail, verify)
+_CHANGING: Final = (bind, dismiss, migrate, outbox, prune, quarantine, rebuild_view, replay, reprocess)
+for _command in (*_READING, *_CHANGING):
+    main.add_command(_command)
 
 
 @main.command("init", epilog=examples("receiver init --subscribe"))
@@ -131,11 +120,7 @@ def demo_command() -> None:
 
 
 @main.command("consume", epilog=examples("receiver consume --http 127.0.0.1:9464"))
-@click.option(
-    "--http",
-    type=AddressOption(),
-    envvar="RECEIVER_HTTP",
-    show_envvar=True,
+@http_option(
     help="Answer requests for /metrics, /livez and /readyz at this address, such as 127.0.0.1:9464. Off by default.",
 )
 @click.option(
@@ -160,7 +145,6 @@ def consume_command(http: Address | None, page: Address | None) -> None:
 
 def run_demo(settings: Settings) -> None:
     """Run the demo. Print its two lines after everything in them was checked."""
-
     warn_of_exposure(settings.dsn)
 
     async def show_lines(shutdown: Shutdown) -> None:

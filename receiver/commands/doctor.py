@@ -24,6 +24,7 @@ from receiver.commands.errors import EXPECTED, sentence
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
+from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.restore.fence import CREATE, UNFENCED, is_paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
@@ -31,7 +32,6 @@ from receiver.setup import advice
 from receiver.setup.binding import UNNOTICED, BindingRefused, check_binding
 from receiver.setup.probe import Probe
 from receiver.setup.startup import (
-    CALL_S,
     MIGRATE,
     USE_INNODB,
     DatabaseRefused,
@@ -49,10 +49,9 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
-_GRANTS: Final = Statement("SHOW GRANTS")
 _OUTBOX: Final = Statement("SELECT 1 FROM receiver_outbox LIMIT 1")
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
-_ROLES: Final = Statement("SELECT CURRENT_ROLE()")
+_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 
 
 class State(StrEnum):
@@ -63,7 +62,7 @@ class State(StrEnum):
     FAILED = "failed"
 
 
-class Check(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class Check(Struct, frozen=True, omit_defaults=True):
     """One line of the output. `advice` says what to do."""
 
     state: State
@@ -78,26 +77,26 @@ class Check(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 _UNPROVEN: Final = Check(
-    state=State.WARNING,
-    check="COMMIT",
+    State.WARNING,
+    "COMMIT",
     detail="not tested, because no event is stored yet, or other sessions have locked all",
     advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
 )
 _HIDDEN_OUTBOX: Final = Check(
-    state=State.OK,
-    check="outbox",
+    State.OK,
+    "outbox",
     detail="not relayed, because the account may not read receiver_outbox",
     advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
 )
 _NO_SUBMIT: Final = Check(
-    state=State.OK,
-    check="outbox",
+    State.OK,
+    "outbox",
     detail="not relayed, because the credential lacks the permission tasks:submit",
     advice="nothing, unless your application writes tasks there: then use a credential that also has tasks:submit",
 )
 _UNTRIED: Final = Check(
-    state=State.WARNING,
-    check="COMMIT",
+    State.WARNING,
+    "COMMIT",
     detail="not tested, because the settings are wrong",
     advice="correct them, and run this command again",
 )
@@ -115,14 +114,13 @@ def doctor(*, as_json: bool) -> None:
     The exit code is 0 if consume can start, and 1 otherwise.
     """
     configure_logging("ERROR")
-    failed = run(_doctor(os.environ, as_json=as_json))
-    if failed:
+    if run(_doctor(as_json=as_json)):
         raise SystemExit(FAILURE)
 
 
-async def _doctor(variables: Mapping[str, str], *, as_json: bool) -> bool:
+async def _doctor(*, as_json: bool) -> bool:
     failed = False
-    async for check in diagnose(variables):
+    async for check in diagnose(os.environ):
         write_lines(line(members(check), as_json=True) if as_json else check.text())
         failed |= check.state is State.FAILED
     return failed
@@ -132,11 +130,11 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Check as much as the settings allow."""
     problems = wrong(variables)
     for problem in problems:
-        yield Check(state=State.FAILED, check="settings", detail=problem, advice=advice.for_variable(problem))
+        yield Check(State.FAILED, "settings", problem, advice.for_variable(problem))
     settings = None if problems else load_consume(variables)
     subscribed = False
     if settings is not None:
-        yield Check(state=State.OK, check="settings")
+        yield Check(State.OK, "settings")
         settings, subscription = await _subscription(settings)
         subscribed = subscription.state is not State.FAILED
         yield subscription
@@ -151,30 +149,28 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     if settings is not None and starts:
         facts, found, silent = await survey(settings, None)
         for reason in silent:
-            yield Check(state=State.WARNING, check="events", detail=f"not checked: {reason}")
+            yield Check(State.WARNING, "events", f"not checked: {reason}")
         if until := facts.get("not_compared_until"):
             detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
-            yield Check(state=State.WARNING if "gone_at_least" in facts else State.OK, check="events", detail=detail)
+            yield Check(State.WARNING if "gone_at_least" in facts else State.OK, "events", detail)
         for one in found:
             name = {"Orbit": "subscription", "outbox": "outbox"}.get(one.source, "events")
-            yield Check(state=State.WARNING, check=name, detail=one.title, advice=one.todo)
+            yield Check(State.WARNING, name, one.title, one.todo)
 
 
 async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
-    name = "subscription"
     try:
         settings = await located(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
     except EXPECTED as error:
-        todo = advice.for_subscription(error)
-        return settings, Check(state=State.FAILED, check=name, detail=sentence(error), advice=todo)
-    return settings, Check(state=State.OK, check=name)
+        return settings, Check(State.FAILED, "subscription", sentence(error), advice.for_subscription(error))
+    return settings, Check(State.OK, "subscription")
 
 
 async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
     if (reason := exposure(dsn)) is not None:
-        yield Check(state=State.WARNING, check="encryption", detail=reason, advice="use TLS with ssl_ca")
+        yield Check(State.WARNING, "encryption", reason, "use TLS with ssl_ca")
     # Without valid settings, any queue will do, because nothing is stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
     untested = _UNTRIED if settings is None else _UNPROVEN
@@ -184,17 +180,16 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 skipped = await check() is False
             except DatabaseRefused as error:
                 for problem in error.problems:
-                    todo = advice.for_problem(problem)
-                    yield Check(state=State.FAILED, check=name, detail=str(problem), advice=todo)
+                    yield Check(State.FAILED, name, str(problem), advice.for_problem(problem))
             except DatabaseError as error:
-                yield Check(state=State.FAILED, check=name, detail=str(error), advice=await _about(error, lane))
+                yield Check(State.FAILED, name, str(error), await _about(error, lane))
                 if name == "server and tables":
                     return
             else:
-                yield untested if skipped else Check(state=State.OK, check=name)
+                yield untested if skipped else Check(State.OK, name)
         unfenced = [(UNFENCED, CREATE)] if await is_paused(lane, scope) is None else []
         for detail, todo in await lane.read(_warnings, budget_s=CALL_S) + unfenced:
-            yield Check(state=State.WARNING, check="server and tables", detail=detail, advice=todo)
+            yield Check(State.WARNING, "server and tables", detail, todo)
         async for found in _outbox(lane, settings if subscribed else None):
             yield found
         if settings is not None and subscribed:
@@ -205,7 +200,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
 
 
 async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
-    """Nothing tells whether the application means to use the outbox, so these are no warnings."""
+    """Say why the outbox is not relayed. This is no warning, because the application may not use the outbox."""
     try:
         await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
     except DatabaseError as error:
@@ -218,7 +213,7 @@ async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator
 
 
 async def _may_not_submit(settings: ConsumeSettings) -> bool:
-    """Ask Orbit, because a credentials file says nothing about ORBIT_TOKEN.
+    """Ask Orbit whether tasks:submit is missing, because a credentials file says nothing about ORBIT_TOKEN.
 
     Orbit checks the permission before it reads the request, and then refuses a task without a handler. So nothing is
     stored, and the key stays free.
@@ -242,24 +237,22 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
             database = await check_binding(client, lane, settings)
     except BindingRefused as error:
         detail, _, todo = str(error).rpartition("; ")
-        return Check(state=State.FAILED, check=name, detail=detail, advice=todo)
+        return Check(State.FAILED, name, detail, todo)
     except EXPECTED as error:
-        return Check(state=State.FAILED, check=name, detail=sentence(error))
+        return Check(State.FAILED, name, sentence(error))
     if database.unusable is not None:
-        detail = f"{UNNOTICED}, because {database.unusable}"
-        return Check(state=State.WARNING, check=name, detail=detail, advice=MIGRATE)
-    return Check(state=State.OK, check=name)
+        return Check(State.WARNING, name, f"{UNNOTICED}, because {database.unusable}", MIGRATE)
+    return Check(State.OK, name)
 
 
 async def _handler(lane: Lane) -> AsyncIterator[Check]:
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_S):
-        detail = f"MySQL cannot roll back changes of {tables}"
-        yield Check(state=State.WARNING, check="your function", detail=detail, advice=USE_INNODB)
+        yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
         if zones := await lane.read(other_time_zone, budget_s=CALL_S):
-            yield Check(state=State.WARNING, check="your function", detail=zones[0], advice=zones[1])
+            yield Check(State.WARNING, "your function", *zones)
     except DatabaseRefused as error:
-        yield Check(state=State.FAILED, check="your function", detail=str(error))
+        yield Check(State.FAILED, "your function", str(error))
 
 
 async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
@@ -281,14 +274,10 @@ async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
     if missing := await look_at_quarantine(transaction):
         found.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
-    ((roles,),) = await transaction.fetch(_ROLES)
-    grants = (
-        _GRANTS if roles == "NONE" else Statement(f"SHOW GRANTS FOR CURRENT_USER() USING {roles}".replace("%", "%%"))
-    )
-    ((database,),) = await transaction.fetch(Statement("SELECT DATABASE()"))
-    if more := advice.too_much([row[0] for row in await transaction.fetch(grants)], database):
-        detail = f"the account may also {', '.join(more)}"
-        found.append(
-            (detail, "use an account with SELECT, INSERT and UPDATE alone, so that no mistake can delete data")
-        )
+    ((database, roles),) = await transaction.fetch(_ROLES)
+    using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
+    grants = await transaction.fetch(Statement(f"SHOW GRANTS{using}"))
+    if more := advice.too_much([row[0] for row in grants], database):
+        todo = "use an account with SELECT, INSERT and UPDATE alone, so that no mistake can delete data"
+        found.append((f"the account may also {', '.join(more)}", todo))
     return found

@@ -45,7 +45,7 @@ EVENT_FIRST: Final = (
 )
 
 ID_IN_TEXT: Final = "event_id_in_text"
-"""Only shown if somebody has changed the id of the row, or has copied the row."""
+"""This member is only shown if somebody has changed the id of the row, or has copied the row."""
 
 T = TypeVar("T")
 

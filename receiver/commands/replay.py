@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import signal
+import sys
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
@@ -18,18 +20,22 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
+from orbit.sdk.usercode.named import is_named
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.commands.dangers import before_replay
+from orbit.terminal.lines import printable
 from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_located, run, say
 from receiver.consume.run import find_subscription
+from receiver.handler.mistakes import Kind
+from receiver.observe import mistakes
 from receiver.restore.fence import Fence
 from receiver.restore.gone import Gone
 from receiver.restore.replay import Replayed, Selection, replaying
-from receiver.settings import warn_of_exposure
+from receiver.settings import UNNAMED, warn_of_exposure
 from receiver.setup.admission import Admission
 from receiver.setup.binding import BindingRefused, bind, check_binding
+from receiver.setup.names import names_of
 from receiver.setup.probe import Probe
 from receiver.setup.startup import check_handler_tables
 
@@ -37,8 +43,6 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 _AGO: Final = Duration(timedelta(0), timedelta(days=36500))
-
-
 _TIME: Final = re.compile(r"(?P<date>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d?))(?:[T _](?P<time>\d.*)| ?(?P<zone>Z|[+-].+))?")
 _CLOCKS_DIFFER: Final = timedelta(minutes=1)
 
@@ -120,7 +124,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
         admission = Admission(settings, (fence := Fence(settings)).check)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
-            await before_replay(lane, settings, subscription, selections[0].source)
+            await _warn_of_dangers(lane, settings, subscription, selections[0].source)
             await fence.resume(lane)
         work = await stack.enter_async_context(replaying(client, settings, admission))
         pages = {}
@@ -166,3 +170,36 @@ async def _check_database(
     await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
     if settings.handler is not None:
         await check_handler_tables(lane)
+
+
+async def _warn_of_dangers(
+    lane: Lane, settings: ConsumeSettings, subscription: Subscription, source: ReplaySource
+) -> None:
+    """Warn if the replay may double the user's rows or leave them out, and record that for `status`."""
+    if settings.handler is None:
+        await mistakes.note_handler(lane, settings, ())
+        return
+    usual = await mistakes.usual_handler(lane, settings)
+    if usual and usual != UNNAMED and not is_named(settings.handler, usual):
+        _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
+    earlier = (await names_of(lane, settings.scope, subscription)).others
+    # What this name has acknowledged and lost, the other one has lost too.
+    if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
+        _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
+        await mistakes.note(lane, settings, Kind.SAME_HANDLER, other)
+
+
+def _confirm(danger: str) -> None:
+    """Such a replay can be intended, so a script goes on. Only a person at a terminal is asked."""
+    say(f"warning: {printable(danger)}")
+    if not all(one is not None and one.isatty() for one in (sys.stdin, sys.stderr)):
+        return
+    say("replay all the same? [y/N]")
+    # The event loop has nothing to do meanwhile, but its own handler of Ctrl-C would wait for the line.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        answer = sys.stdin.readline()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    if answer.strip().lower() not in {"y", "yes"}:
+        fail("nothing was replayed", FAILURE)

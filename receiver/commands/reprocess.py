@@ -16,13 +16,14 @@ from orbit.protocol.json.values import parse_name
 from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
+from orbit.sdk.usercode.named import is_named
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
-from receiver.commands.dangers import before_reprocess
 from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
+from receiver.observe.mistakes import usual_handler
 from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import Index
 from receiver.repair.reprocess.run import BUDGET_S, Position, Run
@@ -80,7 +81,11 @@ async def _reprocess(
             await check_again(lane)
             if reason := await state.usable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
-            await before_reprocess(lane, settings, function)
+            if is_named(function, await usual_handler(lane, settings) or ""):
+                say(
+                    "warning: this is the receiver's own handler, which has had these results before; if it inserts"
+                    " rows or adds to a number, that is done a second time"
+                )
             async with Reader(settings.dsn) as reader:
                 size = await reader.size()
             with closing(Index()) as index:

@@ -6,6 +6,7 @@ import asyncio
 import json
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -47,20 +48,16 @@ ANSWER_S: Final = 5.0
 COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
-STORING: Final = "storing"
-MISTAKES: Final = "mistakes"
-PAUSED: Final = "paused"
-OUTBOX: Final = "outbox"
+SIGNS: Final = "signs"
+"""The database's answer has arguments for `problems` under this name. They are not printed as they are."""
 
 T = TypeVar("T")
 
+http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
+
 
 @click.command(epilog=examples("receiver status --http 127.0.0.1:9464"))
-@click.option(
-    "--http",
-    type=AddressOption(),
-    envvar="RECEIVER_HTTP",
-    show_envvar=True,
+@http_option(
     help="The address that a running `receiver consume` was given with the same option. Without it, none is asked.",
 )
 @json_option
@@ -133,7 +130,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         found["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
         if backlog.uncounted:
             found["failing_uncounted"] = backlog.uncounted
-    outbox = found.pop(OUTBOX, None)
+    signs = found.pop(SIGNS, {})
     wrong = problems(
         checks,
         database if isinstance(database, str) else None,
@@ -142,10 +139,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
-        storing=found.pop(STORING, False),
-        mistakes=found.pop(MISTAKES, ()),
-        paused=found.pop(PAUSED, False),
-        outbox=outbox,
+        **signs,
     )
     silent = [
         f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
@@ -153,7 +147,7 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
     if "missing_unknown" in found:
         silent.append(f"missing events: {found['missing_unknown']}")
     found |= coverage
-    if outbox is not None:
+    if (outbox := signs.get("outbox")) is not None:
         behind_s = round(outbox.behind_s, 1)
         found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
     return found, wrong, silent
@@ -213,9 +207,11 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         if table not in tables.sizes:
             return f"there is no table {table}; run `receiver init`"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
-    found[MISTAKES] = await recorded(lane, settings)
-    found[PAUSED] = bool(await is_paused(lane, settings.scope))
-    found[OUTBOX] = await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary()
+    found[SIGNS] = {
+        "mistakes": await recorded(lane, settings),
+        "paused": bool(await is_paused(lane, settings.scope)),
+        "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
+    }
     found["quarantined"] = None
     if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()
@@ -230,7 +226,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         return found | {"note": str(error)}
     if oldest is not None and newest is not None:
         found |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
-        found[STORING] = (tables.now - newest).total_seconds() < STORING_S
+        found[SIGNS]["storing"] = (tables.now - newest).total_seconds() < STORING_S
     return found
 
 

@@ -106,13 +106,7 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
 
 def _refused(one: Refused) -> Fault:
     detail = f"this event was refused ({one.reason}) and waits for a person; run: receiver quarantine show"
-    return Fault(
-        Problem.EVENT_REFUSED,
-        f"{detail} {one.delivery_id}",
-        task_id=one.task_id,
-        event_id=one.event_id,
-        delivery_id=one.delivery_id,
-    )
+    return Fault(Problem.EVENT_REFUSED, f"{detail} {one.delivery_id}", one.task_id, one.event_id, one.delivery_id)
 
 
 def _line(scope: Scope, fault: Fault, *, as_json: bool) -> str:
