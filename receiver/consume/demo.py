@@ -24,7 +24,7 @@ from orbit.sdk import (
     TaskState,
     new_operation_key,
 )
-from receiver.inbox.look import Look
+from receiver.inbox.look import CALL_S, Look
 from receiver.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 TOTAL_S: Final = 20.0
 DRAIN_S: Final = 5.0
-READ_S: Final = 5.0
 
 _log: Final = get_logger(__name__)
 
@@ -47,7 +46,7 @@ class DemoFailed(Exception):
 
 
 class Demo:
-    """One run. `interrupted` ends waits between database attempts."""
+    """One run of the demo. Setting `interrupted` ends its waits between attempts to reach the database."""
 
     def __init__(self, settings: Settings, client: OrbitClient, lane: Lane, *, interrupted: asyncio.Event) -> None:
         self._settings = settings
@@ -167,7 +166,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        view = await Look(self._lane, **self._settings.scope, budget_s=READ_S).view(self._task_id)
+        view = await Look(self._lane, **self._settings.scope, budget_s=CALL_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")
         if (view.state, view.last_event_id, view.applied_events) != (TaskState.CANCELLED, event_id, 1):

@@ -35,7 +35,7 @@ SEEN_BETWEEN: Final = sql(
 """The stored ids, and the time and id of the newest row. One value costs the driver far less than a row for each."""
 
 PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT} LOCK IN SHARE MODE")
-"""It waits for rows that are not committed yet, so it misses none that was stored before it began."""
+"""This page waits for rows that are not committed yet, so it misses none that was stored before it began."""
 SMALL_PAGE: Final = sql(f"SELECT {_SMALL_ROW} FROM {_BY_ID} WHERE {_NEXT}")
 TASK_PAGE: Final = sql(
     f"SELECT {_SMALL_ROW} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT}"
@@ -44,7 +44,7 @@ DUE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT}"
 )
-"""The sizes of `all` old events, or of those with a result. Of newer ones, the text is not read."""
+"""A page of ids with the size of each old event that has a result, or with `all` of every old one. Others get NULL."""
 
 HOLD: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
 LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE")
@@ -76,7 +76,7 @@ _SINCE: Final = (
 )
 SINCE: Final = sql(_SINCE)
 ALL_SINCE: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
-"""This one also waits for those that are not committed yet."""
+"""Unlike SINCE, this also waits for rows that are not committed yet."""
 
 # Unlike MySQL's JSON functions, this reads only the beginning of a large event, and cannot fail an INSERT.
 _KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 CALL_S: Final = 5.0
 FEW: Final = 10_000
-"""So many rows can be searched at any time without an index."""
+"""A table with at most this many rows can be searched at any time without an index."""
 
 _BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
 # Otherwise, the numbers can be a day old.

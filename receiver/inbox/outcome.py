@@ -66,7 +66,7 @@ class Applied:
 
     @property
     def outcome(self) -> Outcome:
-        """The outcome."""
+        """The outcome that these two flags stand for."""
         if self.duplicate:
             return Outcome.DUPLICATE
         return Outcome.APPLIED if self.applied else Outcome.STALE
@@ -157,7 +157,7 @@ class HandlerFailed(EventRefused):
 
     @property
     def cause(self) -> str:
-        """The same with the reason."""
+        """The signature, followed by the reason if there is one."""
         return f"{self.signature}: {self.reason}" if self.reason else self.signature
 
     def __str__(self) -> str:

@@ -21,10 +21,12 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 CALL_S: Final = 10.0
+"""The time limit for a short call to the database outside the transaction that stores events."""
 
 _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The same time. But `receiver bind` of 0.2.0 has set the other one too, while earlier events were still to come."""
+"""Only `receiver prune --tasks` sets this time. `pruned_until` cannot prove a prune, because `receiver bind` of 0.2.0
+also set it, while earlier events were still to come."""
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -88,7 +90,7 @@ async def usable(lane: Lane | LanePool) -> str | None:
 
 
 async def obstacle(transaction: Transaction) -> str | None:
-    """Return what `usable` returns, within a transaction."""
+    """Return why the transaction's account cannot read and write the table, or None."""
     row = await transaction.fetch_one(_PRIVILEGES)
     if row is None:
         return "the table receiver_state is missing, or the account has no privilege on it"

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 MOST: Final = 20
-"""So many are shown. Further ones appear when these are dismissed."""
+"""At most this many mistakes are shown. Further ones appear when these are dismissed."""
 PAUSE_S: Final = 1.0
 """A handler can make a mistake for every event, so they are written at most this often."""
 
@@ -99,7 +99,7 @@ async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[st
 
 
 async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) -> None:
-    """Record a mistake in the configuration, also under other names: nobody watches one that is a typing mistake."""
+    """Record a mistake in the configuration, also for the receivers in `others`: nobody watches a mistyped name."""
     mistake = Mistake(kind, settings.handler_name)
     _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
 

@@ -42,6 +42,7 @@ ASK_EVERY_S: Final = 1.0
 """The database is asked at most this often, however many requests there are."""
 
 LOOK_UP: Final = 64
+"""At most this many events in doubt are looked up with one question to the database."""
 
 COUNT_EVERY_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""

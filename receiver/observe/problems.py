@@ -24,11 +24,11 @@ STORING_S: Final = 60.0
 DOUBT_S: Final = 60.0
 UNSENT_S: Final = 60.0
 BEHIND_S: Final = 300.0
-"""A page judges one moment, so its limits differ from those of the alerts, which watch for minutes."""
+"""These limits differ from those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
 STOPPED: Final = "events cannot be stored; "
 TESTED: Final = "the database is tested until they can"
-"""The check `outage` has the first text, and then this one or a reason."""
+"""The text of the check `outage` is STOPPED, followed by the reason if it is known, and otherwise by TESTED."""
 
 _REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
 _STAY_MISSING: Final = (

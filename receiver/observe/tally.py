@@ -21,9 +21,9 @@ ATTEMPTS: Final = (0, 1, 2, 5, 10, 20, 50, 100)
 PERIOD_S: Final = 15
 
 FAILURES: Final = 3
-"""If the handler fails for so many new events in a row, it is reported to fail for every event."""
+"""If the handler fails for this many new events in a row, it is reported to fail for every event."""
 QUIET_S: Final = 90.0
-"""After so long without a failure, the failed events are gone, and there is nothing to report."""
+"""The handler is no longer reported after this time without a failure, because the failed events are gone."""
 
 _log: Final = get_logger(__name__)
 

@@ -83,13 +83,7 @@ def _covers(granted: str, database: str) -> bool:
     """Return whether the name in a grant, which can have the wildcards of LIKE, matches the database."""
     if granted == "*":
         return True
-    pattern, escaped = "", False
-    for sign in granted[1:-1].replace("``", "`"):
-        if escaped or sign not in "\\_%":
-            pattern += re.escape(sign)
-            escaped = False
-        elif sign == "\\":
-            escaped = True
-        else:
-            pattern += "." if sign == "_" else ".*"
+    # A backslash and the character after it are one sign, which is no wildcard.
+    signs = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
+    pattern = "".join({"_": ".", "%": ".*"}.get(sign, re.escape(sign[-1])) for sign in signs)
     return re.fullmatch(pattern, database, re.DOTALL) is not None

@@ -23,10 +23,10 @@ from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.inbox import state
 from receiver.inbox.access import again, if_migrated
 from receiver.setup import names
-from receiver.setup.startup import CALL_S, MIGRATE
+from receiver.setup.startup import MIGRATE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -45,8 +45,6 @@ OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
 UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
 _NO_ROWS: Final = "so your rows would not be written"
-_TRIES: Final = 4
-_PAUSE_S: Final = 0.1
 # With the port, because servers that were copied from one data directory share their UUID.
 _LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
 
@@ -95,7 +93,7 @@ async def identify(transaction: Transaction, settings: Settings) -> Database:
 
 async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:
     """Call `identify` in a transaction of its own. Raises NotCommitted."""
-    return await lane.read(lambda tx: identify(tx, settings), budget_s=CALL_S)
+    return await lane.read(lambda tx: identify(tx, settings), budget_s=state.CALL_S)
 
 
 async def check_binding(client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings) -> Database:
@@ -163,15 +161,16 @@ async def _remember_names(
 ) -> None:
     """Store the earlier names, if there are any. Instances that still run under one of them then pause."""
     queue_id = settings.scope["queue_id"]
-    known = names.merged(
-        settings.consumer_name, (await names.names_of(lane, settings.scope, subscription)).earlier, also
-    )
+    known = await names.names_of(lane, settings.scope, subscription, also)
     if known.earlier and known != (await names.recorded(lane, queue_id)).get(settings.subscription_id):
         work = partial(names.record, queue_id=queue_id, subscription_id=settings.subscription_id, names=known)
-        await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+        await _commit(lane, work)
     if known.others:
-        move = partial(names.take_over_refused, queue_id=queue_id, names=known)
-        await if_migrated(again(lambda: lane.run(move, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True))
+        await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=known)))
+
+
+async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    return await again(lambda: lane.run(work, budget_s=state.CALL_S), tries=4, pause_s=0.1, idempotent=True)
 
 
 async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:
@@ -194,7 +193,7 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
 
     while True:
         try:
-            return await again(lambda: lane.run(work, budget_s=CALL_S), _TRIES, pause_s=_PAUSE_S, idempotent=True)
+            return await _commit(lane, work)
         except NotCommitted as error:
             if error.errno != LOCK_WAIT_TIMEOUT:
                 raise

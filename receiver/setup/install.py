@@ -9,12 +9,11 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.schema import PLATFORM_TABLES, SHAPES, ddl, metadata
+from receiver.inbox.state import CALL_S
 from receiver.setup.migrate import STEPS, define
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-
-CALL_S: Final = 10.0
 
 # information_schema only lists tables for which the account has a privilege. CREATE on the database covers all of them.
 _PRESENT: Final = sql("SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()")

@@ -45,11 +45,6 @@ class Names(msgspec.Struct, frozen=True):
         return tuple(name for name in self.earlier if name != self.current)
 
 
-def merged(current: str, *earlier: Iterable[str]) -> Names:
-    """Return the names of several sources together. No I/O."""
-    return Names(current, tuple(sorted({name for names in earlier for name in names})))
-
-
 async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
     """Return the names by subscription, for those that have any. Raises NotCommitted. Safe to cancel."""
     rows = Rows(lane, {"consumer_name": OWNER, "queue_id": queue_id}, state.CALL_S)
@@ -57,13 +52,18 @@ async def recorded(lane: Lane | LanePool, queue_id: str) -> dict[str, Names]:
     return {name.removeprefix(PREFIX): msgspec.json.decode(value, type=Names) for name, value, _ in found or ()}
 
 
-async def names_of(lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None) -> Names:
-    """Return what both sides know. Without `subscription`, only the database is asked. Raises NotCommitted."""
-    name, known = scope["consumer_name"], await recorded(lane, scope["queue_id"])
-    # Subscriptions with the same name share an inbox, and so its earlier names.
-    own = None if subscription is None else subscription.subscription_id
-    local = (one.earlier for subscription_id, one in known.items() if one.current == name or subscription_id == own)
-    return merged(name, *local, () if subscription is None else subscription.earlier_names or ())
+async def names_of(
+    lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None, also: Iterable[str] = ()
+) -> Names:
+    """Return the names that the database or the subscription knows, and those in `also`. Raises NotCommitted."""
+    name, earlier = scope["consumer_name"], set(also)
+    if subscription is not None:
+        earlier.update(subscription.earlier_names or ())
+    for subscription_id, known in (await recorded(lane, scope["queue_id"])).items():
+        # Subscriptions with the same name share an inbox, and so its earlier names.
+        if known.current == name or (subscription is not None and subscription_id == subscription.subscription_id):
+            earlier.update(known.earlier)
+    return Names(name, tuple(sorted(earlier)))
 
 
 async def record(transaction: Transaction, queue_id: str, subscription_id: str, names: Names) -> None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 PROOF_ROWS: Final = 8
-"""`prove_commit` uses one of so many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
+"""`prove_commit` picks from this many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
 
 _REHEARSAL: Final = "rehearsal-"
 """A prefix that no real id can have, because ids are hexadecimal digits."""
@@ -75,7 +75,7 @@ class Probe:
             return True
         return False
 
-    async def rehearse(self, *, budget_s: float = CALL_S) -> None:
+    async def rehearse(self) -> None:
         """Store made-up events as real ones are (new, stale, in a group), and roll back. No handler is called.
 
         Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
@@ -94,7 +94,7 @@ class Probe:
             await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
-            await self.lane.read(work, budget_s=budget_s)
+            await self.lane.read(work, budget_s=CALL_S)
         except (DuplicateKey, NotCommitted) as error:
             if error.errno not in {DUPLICATE_KEY, sql.NOT_NEWER}:
                 raise
@@ -131,12 +131,12 @@ class Probe:
                 return identity
         raise _NoFreeRow
 
-    async def other_names(self, *, budget_s: float = CALL_S) -> list[str]:
+    async def other_names(self) -> list[str]:
         """Return the names of other receivers of this queue, if no event is stored under this store's own name.
 
         Raises NotCommitted. Safe to cancel.
         """
-        rows = await self.lane.read(lambda tx: tx.fetch(sql.SELECT_SCOPES), budget_s=budget_s)
+        rows = await self.lane.read(lambda tx: tx.fetch(sql.SELECT_SCOPES), budget_s=CALL_S)
         names = {name for name, queue_id in rows if queue_id == self.store.scope["queue_id"]}
         return [] if self.store.scope["consumer_name"] in names else sorted(names)
 

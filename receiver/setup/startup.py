@@ -18,14 +18,13 @@ from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.inbox.schema import QUARANTINE_SHAPE, SHAPES
+from receiver.inbox.state import CALL_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
-
-CALL_S: Final = 10.0
 
 MIGRATE: Final = "run: receiver migrate"
 

@@ -19,14 +19,15 @@ from orbit.sdk import (
     InvalidConfiguration,
     Limits,
     OrbitClient,
+    SubscriptionPage,
 )
 
 if TYPE_CHECKING:
-    from orbit.sdk import Subscription, SubscriptionPage
+    from orbit.sdk import Subscription
     from receiver.settings import ConsumeSettings, Settings
 
 _FIRST_WINDOW: Final = 64
-"""What release a9db0ec asked for."""
+"""The window with which release a9db0ec created its subscriptions."""
 _KEY: Final = "receiver."
 
 
@@ -42,8 +43,10 @@ async def subscribe(settings: Settings) -> Subscription:
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
     async with OrbitClient(settings.url, settings.credentials) as client:
-        if renamed := await _renamed(client, settings.consumer_name):
-            return renamed
+        for one in (await _visible(client)).subscriptions:
+            # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
+            if one.earlier_names and one.binding and one.binding.name == settings.consumer_name:
+                return one
         try:
             return await client.create_subscription(key, wanted)
         except HTTPError as error:
@@ -56,25 +59,18 @@ async def subscribe(settings: Settings) -> Subscription:
 async def other_names(settings: Settings) -> list[str]:
     """Return the names of the queue's other receivers, as far as the credential may see them. Raises OrbitError."""
     async with OrbitClient(settings.url, settings.credentials) as client:
-        page = await _visible(client)
-    names = {} if page is None else _receivers(page, settings.credentials.queue_id)
+        names = _receivers(await _visible(client), settings.credentials.queue_id)
     return sorted(set(names.values()) - {settings.consumer_name})
 
 
-async def _renamed(client: OrbitClient, name: str) -> Subscription | None:
-    """Return the subscription that `receiver bind` has given this name. A new one would lack its waiting results."""
-    found = page.subscriptions if (page := await _visible(client)) else ()
-    return next((one for one in found if one.earlier_names and one.binding and one.binding.name == name), None)
-
-
-async def _visible(client: OrbitClient) -> SubscriptionPage | None:
-    """Return the subscriptions, or None without events:read, which subscribing does not need."""
+async def _visible(client: OrbitClient) -> SubscriptionPage:
+    """Return the subscriptions. The page is empty without events:read, which subscribing does not need."""
     try:
         return await client.list_subscriptions()
     except HTTPError as error:
         if error.code != "PERMISSION_DENIED":
             raise
-        return None
+        return SubscriptionPage(subscriptions=[])
 
 
 async def located(settings: ConsumeSettings) -> ConsumeSettings:

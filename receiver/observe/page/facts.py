@@ -36,7 +36,7 @@ DATABASE_EVERY_S: Final = 4.0
 ORBIT_EVERY_S: Final = 10.0
 EVENTS: Final = 12
 REFUSED: Final = 20
-"""So many events of the quarantine are shown."""
+"""At most this many events of the quarantine are shown."""
 PERIOD: Final = timedelta(minutes=15)
 PERIODS: Final = 96
 COUNTING_S: Final = 0.5

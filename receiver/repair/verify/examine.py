@@ -13,11 +13,11 @@ Only `receiver rebuild-view` and changes by hand can cause a finding that is alr
 
 from __future__ import annotations
 
+from array import array
 from contextlib import aclosing
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from receiver.repair.verify.balance import Balance
 from receiver.repair.verify.reading import PAGE, Reader
 from receiver.repair.verify.rules import Fault, Problem, View, judge
 
@@ -29,7 +29,35 @@ if TYPE_CHECKING:
     from receiver.repair.verify.rules import Scope, Stored
 
 COUNTED: Final = 20_000
-"""For so many tasks the events are counted at a time. If there are more, the inbox is read again."""
+"""The events of this many tasks are counted at a time. If there are more, the inbox is read again."""
+PLACES: Final = 1 << 18
+_BITS: Final = (1 << 64) - 1
+
+
+class Balance:
+    """Finds out in 2 MB of memory whether two tables fit: what one adds for a key, the other must take away.
+
+    Each key has a place, which it shares with others, and a number of its own. This number is added to the place or
+    taken away. So a place is 0 if all its keys fit. Otherwise, it is 0 only by an accident with a chance of about 1 in
+    2 ** 46.
+    """
+
+    def __init__(self) -> None:
+        self._sums = array("Q", bytes(8 * PLACES))
+
+    def add(self, key: str, times: int) -> None:
+        """Add the key so many times, or take it away."""
+        number = hash(key)
+        place = number % PLACES
+        self._sums[place] = (self._sums[place] + times * (number | 1)) & _BITS
+
+    def fits(self, key: str) -> bool:
+        """Return whether this key and all others with its place fit."""
+        return not self._sums[hash(key) % PLACES]
+
+    def all_fit(self) -> bool:
+        """Return whether all keys fit."""
+        return not any(self._sums)
 
 
 async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> AsyncGenerator[list[Fault]]:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from receiver.repair.verify.rules import Fault, Stored
 
 PASSES: Final = 10
-"""A damaged table needs two or three: for the views, for their counts, and one that finds nothing."""
+"""A damaged table needs up to three passes: one for the views, one for their counts, and one that finds nothing."""
 
 CALL_S: Final = 30.0
 

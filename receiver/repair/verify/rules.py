@@ -123,15 +123,12 @@ class Content(Struct, frozen=True):
 
     def different(self, view: View) -> list[str]:
         """Return the columns of a view that differ from this event."""
-        return [
-            name
-            for name, given, found in (
-                ("task_version", self.version, view.task_version),
-                ("state", self.state, view.state),
-                ("result", self.result_digest, view.result_sha256),
-            )
-            if given != found
-        ]
+        equal = {
+            "task_version": self.version == view.task_version,
+            "state": self.state == view.state,
+            "result": self.result_digest == view.result_sha256,
+        }
+        return [name for name, same in equal.items() if not same]
 
 
 class Stored(NamedTuple):

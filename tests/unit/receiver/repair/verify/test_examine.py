@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from receiver.repair.verify.balance import PLACES, Balance
+from receiver.repair.verify.examine import PLACES, Balance
 from tests.support.wire.events import an_id
 
 TASKS = [an_id(number, kind="c") for number in range(2 * PLACES)]
