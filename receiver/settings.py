@@ -1,26 +1,7 @@
 """Read and check all settings of the receiver, before any connection is opened.
 
-| variable                          | for           | meaning                                                        |
-| --------------------------------- | ------------- | -------------------------------------------------------------- |
-| ORBIT_RECEIVER_DSN (or _FILE)     | all           | the receiver's own database                                    |
-| ORBIT_RECEIVER_PRUNE_DSN, _FILE   | prune         | the same database, with an account that may delete rows        |
-| RECEIVER_NAME                     | demo, consume | the purpose of this receiver; default task-result-view         |
-| ORBIT_URL                         | demo, consume | the platform                                                   |
-| ORBIT_CREDENTIALS_FILE            | demo, consume | the file from `orbit-admin bootstrap`                          |
-| ORBIT_TOKEN (or _FILE)            | demo, consume | replaces the file's token                                      |
-| ORBIT_QUEUE_ID                    | demo, consume | replaces the file's queue                                      |
-| ORBIT_SUBSCRIPTION_ID             | consume       | default: that of the name and queue; see `subscribe.located`   |
-| RECEIVER_MAX_CONNECTIONS          | consume       | the most connections to the database; default: no limit        |
-| RECEIVER_HANDLER                  | consume       | your own function, see `receiver.handler`                      |
-| RECEIVER_AUTO_REPLAY              | consume       | 1 or 0: replay lost events; default: only without a handler    |
-| RECEIVER_ACCEPT_OUTSIDE_WRITES    | consume       | 1: a handler's writes through other connections are intended   |
-| ORBIT_LOG_TRACEBACKS              | consume       | 1 logs the message and traceback of a failed handler           |
-| RECEIVER_HTTP, or --http          | consume       | where to answer for the monitoring; default: nowhere           |
-| RECEIVER_PAGE, or --page          | consume       | where to show the state in a browser; default: nowhere         |
-| RECEIVER_PAGE_TOKEN (or _FILE)    | consume       | the password for it; see `orbit.page.access`                   |
-
-The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
-value.
+docs/receiver.md lists the variables. The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The
+messages name the variable, but not its value.
 """
 
 from __future__ import annotations

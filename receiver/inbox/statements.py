@@ -1,80 +1,135 @@
-"""The statements of the store's transaction and of the probe.
+"""The statements of the store's transaction, compiled once.
 
 No decision depends on the row count or LAST_INSERT_ID, because triggers on the tables can change both: an AFTER trigger
 resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger that fills a column, an unchanged row counts as changed.
 Instead, the statement that updates the view fails if the event is not newer than the view.
 """
-# ruff: noqa: S608 - only constants are formatted
 
-from typing import Final
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlalchemy import ColumnElement, and_, bindparam, case, func, literal_column, select, update
+from sqlalchemy.dialects.mysql import insert
 
 from orbit.mysql.rows import RepeatedRow
-from receiver.inbox.access import sql
+from orbit.mysql.statement import Statement, bound, compile_statement, same
+from receiver.inbox.schema import receiver_inbox, receiver_task_views
 
 NOT_NEWER: Final = 1690
 """ER_DATA_OUT_OF_RANGE: the error of ADVANCE_VIEW if the version is not higher than that of the view."""
 
-_ONE: Final = "WHERE $scope AND event_id = $event_id"
-_THESE: Final = "WHERE $scope AND event_id IN ($event_ids)"
-_VERSIONS: Final = "SELECT task_id, task_version, last_event_id FROM receiver_task_views FORCE INDEX (PRIMARY)"
+_NOW: Final[ColumnElement[Any]] = func.utc_timestamp(literal_column("6"))
 
-INSERT_INBOX: Final = sql(
-    "INSERT INTO receiver_inbox (consumer_name, queue_id, event_id, event, event_sha256, applied, accepted_at)"
-    " VALUES ($consumer_name, $queue_id, $event_id, $event, $event_sha256, 1, utc_timestamp(6))"
+
+_INBOX_KEY: Final = ("consumer_name", "queue_id", "event_id")
+_VIEW_KEY: Final = ("consumer_name", "queue_id", "task_id")
+_views: Final = receiver_task_views.c
+
+INSERT_INBOX: Final = compile_statement(
+    insert(receiver_inbox).values(
+        **bound(receiver_inbox, *_INBOX_KEY, "event", "event_sha256"),
+        applied=literal_column("1"),
+        accepted_at=_NOW,
+    )
 )
 """Insert the event into the inbox. Only here, a duplicate key means that the event is already recorded."""
 
-INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
-"""Insert many events, in the order of their keys. A duplicate key means that one of them is already recorded."""
+SELECT_SCOPES: Final = Statement("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
+"""The names of all receivers with their queues: one entry of the index for each."""
 
-ADVANCE_VIEW: Final = sql(
-    "INSERT INTO receiver_task_views (consumer_name, queue_id, task_id, task_version, last_event_id, state, result,"
-    " applied_events, created_at, updated_at) VALUES ($consumer_name, $queue_id, $task_id, $task_version,"
-    " $last_event_id, $state, $result, 1, utc_timestamp(6), utc_timestamp(6)) AS new ON DUPLICATE KEY UPDATE"
-    # MySQL assigns from left to right. The version comes first, so that a refused event fails before other assignments.
-    " task_version = CASE WHEN (new.task_version > receiver_task_views.task_version"
-    # ON DUPLICATE KEY UPDATE uses any unique key, not only the primary key. If somebody has added another unique key,
-    # it could update the view of another task.
-    " AND new.consumer_name = receiver_task_views.consumer_name AND new.queue_id = receiver_task_views.queue_id"
-    " AND new.task_id = receiver_task_views.task_id) THEN new.task_version"
+INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
+"""The same for many events, in the order of their keys. A duplicate key means that one of them is already recorded."""
+
+_insert: Final = insert(receiver_task_views).values(
+    **bound(receiver_task_views, *_VIEW_KEY, "task_version", "last_event_id", "state", "result"),
+    applied_events=literal_column("1"),
+    created_at=_NOW,
+    updated_at=_NOW,
+)
+_new: Final = _insert.inserted
+# ON DUPLICATE KEY UPDATE uses any unique key, not only the primary key. If somebody has added another unique key, it
+# could update the view of another task.
+_same_view: Final = and_(*(_new[name] == _views[name] for name in _VIEW_KEY))
+_higher_version: Final = case(
+    (and_(_new.task_version > _views.task_version, _same_view), _new.task_version),
     # This causes an error on purpose: a negative result from an unsigned column is out of range, in every SQL mode that
     # a lane can have. It must use a value of the row. Otherwise, the optimizer would also calculate it for new views.
-    " ELSE -1 - receiver_task_views.task_version END,"
-    " last_event_id = new.last_event_id, state = new.state, result = new.result,"
-    " applied_events = (receiver_task_views.applied_events + 1), updated_at = utc_timestamp(6)"
+    else_=literal_column("-1") - _views.task_version,
+)
+
+ADVANCE_VIEW: Final = compile_statement(
+    # MySQL assigns from left to right. The version comes first, so that a refused event fails before other assignments.
+    _insert.on_duplicate_key_update(
+        [
+            ("task_version", _higher_version),
+            ("last_event_id", _new.last_event_id),
+            ("state", _new.state),
+            ("result", _new.result),
+            ("applied_events", _views.applied_events + literal_column("1")),
+            ("updated_at", _NOW),
+        ]
+    )
 )
 """Create or update the view. If it succeeds, the view has the event. If it fails with NOT_NEWER, an event was not newer
 than its task's view, which must then be read. This is also true for many rows in one statement."""
 
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
-"""Create or update many views, in the order of their keys. Either all of them are updated, or none."""
+"""The same for many views, in the order of their keys. Either all of them are updated, or none."""
 
-MARK_STALE: Final = sql(f"UPDATE receiver_inbox SET applied = 0 {_THESE}")
+_EVENTS: Final = and_(
+    same(receiver_inbox, "consumer_name", "queue_id"),
+    receiver_inbox.c.event_id.in_(bindparam("event_ids", expanding=True)),
+)
+
+MARK_STALE: Final = compile_statement(update(receiver_inbox).where(_EVENTS).values(applied=literal_column("0")))
 """Record that these events did not update their views."""
 
-SELECT_MANY: Final = sql(f"SELECT event_id, event_sha256, applied FROM receiver_inbox FORCE INDEX (PRIMARY) {_THESE}")
-"""Find the recorded ones among many events."""
-
-SELECT_VERSIONS: Final = sql(f"{_VERSIONS} WHERE $scope AND task_id IN ($task_ids) FOR UPDATE")
-"""Read the version and last event id of views, and lock the rows until the transaction ends."""
-
-SELECT_EARLIER_VERSIONS: Final = sql(
-    f"{_VERSIONS} WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
-    " ORDER BY task_version LOCK IN SHARE MODE"
-)
-"""Read the views of the receiver's earlier names. This waits for a COMMIT that was in doubt when the name changed."""
-
-SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
-"""List the names of all receivers with their queues. MySQL reads one entry of the index for each."""
-
-SELECT_ANY_RECORDED: Final = sql(
-    "SELECT event_id FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope ORDER BY event_id LIMIT $most"
+SELECT_ANY_RECORDED: Final = compile_statement(
+    select(receiver_inbox.c.event_id)
+    .where(same(receiver_inbox, "consumer_name", "queue_id"))
+    .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    .order_by(receiver_inbox.c.event_id)
+    .limit(bindparam("most"))
 )
 """Find a few recorded events. They are always the same ones, unless somebody deletes them."""
 
-LOCK_IF_FREE: Final = sql(f"SELECT event_id FROM receiver_inbox {_ONE} FOR UPDATE SKIP LOCKED")
+LOCK_IF_FREE: Final = compile_statement(
+    select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(skip_locked=True)
+)
 """Lock a recorded event. Returns no row if another session has it."""
 
-MOVE_TIME: Final = sql(f"UPDATE receiver_inbox SET accepted_at = accepted_at + INTERVAL 1 MICROSECOND {_ONE}")
-MOVE_TIME_BACK: Final = sql(f"UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 1 MICROSECOND {_ONE}")
-"""These two updates together do not change the row, but MySQL must write them to its logs."""
+
+def _move_time(by: str) -> Statement:
+    moved = receiver_inbox.c.accepted_at + literal_column(f"INTERVAL {by} MICROSECOND")
+    return compile_statement(update(receiver_inbox).where(same(receiver_inbox, *_INBOX_KEY)).values(accepted_at=moved))
+
+
+MOVE_TIME: Final = _move_time("1")
+MOVE_TIME_BACK: Final = _move_time("-1")
+"""Two updates that together do not change the row, but that MySQL must write to its logs."""
+
+SELECT_MANY: Final = compile_statement(
+    select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied)
+    .where(_EVENTS)
+    .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
+)
+"""Find the recorded ones among many events: event id, digest, applied."""
+
+SELECT_VERSIONS: Final = compile_statement(
+    select(_views.task_id, _views.task_version, _views.last_event_id)
+    .where(
+        same(receiver_task_views, "consumer_name", "queue_id"),
+        _views.task_id.in_(bindparam("task_ids", expanding=True)),
+    )
+    .with_hint(receiver_task_views, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_for_update()
+)
+"""Read the version and last event id of views, and lock the rows until the transaction ends."""
+
+SELECT_EARLIER_VERSIONS: Final = Statement(
+    "SELECT task_id, task_version, last_event_id FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN (%s) AND queue_id = %s AND task_id IN (%s) ORDER BY task_version LOCK IN SHARE MODE",
+    ("names", "queue_id", "task_ids"),
+)
+"""The same under the receiver's earlier names. This waits for a COMMIT that was in doubt when the name changed."""

@@ -55,7 +55,7 @@ async def init(dsn: DSN) -> int:
 async def _check_present(lane: Lane) -> None:
     """Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them."""
     present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT)}
-    if existing := sorted(present & metadata.tables.keys()):
+    if existing := [name for name in metadata.tables if name in present]:
         refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise refused(f"the table {existing[0]} already exists; run init only once for a database")
     if present >= PLATFORM_TABLES:
