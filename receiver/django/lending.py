@@ -1,47 +1,54 @@
-"""Inside a handler, Django's connection is a wrapper around the event's transaction.
+"""Inside a handler, Django's connection is a wrapper around the event's transaction, inside a real `atomic` block.
 
-To Django, it is a connection inside `atomic`. So nested blocks become savepoints, `on_commit` waits, and nothing
-commits. Django has no interface for this; `make test-django` runs it with the oldest and the newest version.
+The block is left when the lane knows the outcome, so Django runs `on_commit` itself. Some plugins replace the methods
+of `Atomic`, and keep what they know about the transaction in thread-local values. With such a plugin, the calls of one
+transaction share one block and one thread. Otherwise, a cache would not know that an earlier call has changed a row.
+
+Django has no interface for lending a connection; `make test-django` runs this with the oldest and the newest version.
 """
 
 from __future__ import annotations
 
 import sys
-from contextvars import Context, ContextVar, copy_context
+from contextlib import suppress
 from datetime import datetime
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pymysql
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import connections
+from django.db import DatabaseError, connections
 from django.db.transaction import Atomic, TransactionManagementError
 from django.db.utils import load_backend
 from pymysql.constants import FIELD_TYPE
 
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
-from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
 from receiver.django.config import alias
 from receiver.django.outbox import NoTransaction
 from receiver.handler.call import AT_BEGIN
 from receiver.handler.dbapi import INSIDE, Cursor
-from receiver.handler.guard import Advice, NotAllowed
+from receiver.handler.ending import report
+from receiver.handler.guard import ENDS, Advice, NotAllowed
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.threads import close_django_connections
 from receiver.handler.transaction import CURRENT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql.connection.session import Application
     from receiver.handler.dbapi import GuardedConnection
+    from receiver.handler.guard import Savepoint
     from receiver.handler.transaction import CallScope
+    from receiver.inbox.calls import Ending
 
-_LOAN: Final[ContextVar[_Loan | None]] = ContextVar("receiver_loan", default=None)
+    _Hook: TypeAlias = tuple[set[str], Callable[[], object], bool]
+
 _INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
 _CAUGHT: Final = Advice(f"the handler went on after an error of Django: {_INNER_ATOMIC}")
 _NEEDS_ROLLBACK: Final = f"the handler went on after set_rollback() or an error of Django: {_INNER_ATOMIC}"
@@ -49,6 +56,7 @@ _ASYNC_ATOMIC: Final = Advice(
     "transaction.atomic does not work in async code: remove it, as a handler is atomic already, or use a plain def"
 )
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
+_OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
@@ -68,8 +76,12 @@ class _Connections:
         vars(self)["_own"] = own
 
     def __getattr__(self, name: str) -> Any:
-        loan = _LOAN.get()
-        return loan.wrapper if loan is not None and name == loan.alias else getattr(self._own, name)
+        call = CURRENT.get()
+        if call is None or call.loan is None or name != call.loan.alias:
+            return getattr(self._own, name)
+        if call.loan.call is not call:
+            call.dbapi.send("")  # the loan has passed to the next call, so this raises, and reports the late use
+        return call.loan.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._own, name, value)
@@ -78,60 +90,117 @@ class _Connections:
         delattr(self._own, name)
 
 
-def _lend(call: CallScope) -> None:
-    loan = _Loan(call)
-    _LOAN.set(loan)
+async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
+    loan = waiting[0].loan if waiting and waiting[0].loan.shared else _Loan(call)
+    call.loan, call.thread, loan.call = loan, loan.call.thread, call
+    call.at_end.append(loan.end_call)
     # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
     # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
-    SyncToAsync.thread_sensitive_context.set(loan.thread)
+    SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
+    SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # the thread of an async test would come first
-    call.at_end.append(loan.end)
+    if loan.shared and not waiting:
+        call.thread.kept = True
+        await call.thread.run(lambda: loan.wrapper)
+
+
+def _has_plugin(wrapper: Any) -> bool:
+    """Return whether anything but Django's own code runs when a transaction begins or ends."""
+    methods = (Atomic.__enter__, Atomic.__exit__, wrapper.commit, wrapper.rollback, wrapper._commit)  # noqa: SLF001
+    return not all(getattr(one, "__globals__", {}).get("__name__", "").startswith("django.") for one in methods)
 
 
 class _Loan:
+    """One `atomic` block. `call` is the call that has it now. `hooks` has the `on_commit` functions of each call.
+
+    Without a plugin, nobody can tell when the block is entered, or whether it is left if there is no such function. So
+    a handler only pays for what it uses.
+    """
+
     def __init__(self, call: CallScope) -> None:
-        self._call = call
+        self.call = call
         self.alias = alias()
-        self.thread = ThreadSensitiveContext()
+        self._database = connections.settings[self.alias]
+        self._original = load_backend(self._database["ENGINE"]).DatabaseWrapper
+        self._block = Atomic(self.alias, savepoint=True, durable=False)
+        self._wrapper: Any = None
+        self._ours = self._original.vendor == "mysql" and self._database["NAME"] == call.dbapi.application.database
+        self.shared = self._ours and _has_plugin(self._original)
+        self.leaving = False
+        self.hooks: list[tuple[CallScope, list[_Hook]]] = []
 
-    @cached_property
+    @property
     def wrapper(self) -> Any:
-        dbapi, database = self._call.dbapi, connections.settings[self.alias]
-        original = load_backend(database["ENGINE"]).DatabaseWrapper
-        if original.vendor != "mysql" or database["NAME"] != dbapi.application.database:
-            dbapi.refuse("Django's database is not the receiver's, so its rows cannot commit with the event")
-        return _lent(original)(database, self.alias, dbapi)
+        if self._wrapper is None:
+            if not self._ours:
+                self.call.dbapi.refuse(_OTHER_DATABASE)
+            self._wrapper = _lent(self._original)(self._database, self)
+            self._block.__enter__()
+        return self._wrapper
 
-    def end(self) -> None:
-        if (thread := SyncToAsync.context_to_thread_executor.pop(self.thread, None)) is not None:
-            thread.submit(Context().run, close_django_connections)
-            thread.shutdown(wait=False)
-        if "wrapper" not in vars(self):
+    def end_call(self) -> None:
+        call, wrapper = self.call, self._wrapper
+        if wrapper is None:
             return
-        if self.wrapper.needs_rollback:
-            if (error := self.wrapper.rollback_exc) is not None and self._call.returned:
+        if wrapper.needs_rollback:
+            if (error := wrapper.rollback_exc) is not None and call.returned:
                 error.add_note(_CAUGHT)
-            self._call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
-        if self.wrapper.run_on_commit:
-            self._call.after_commit.append(partial(self.wrapper.context.run, _run_hooks, self.wrapper.run_on_commit))
+            call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
+        if hooks := wrapper.take_hooks():
+            self.hooks.append((call, hooks))
+        if hooks or self.shared:
+            call.at_outcome.append((self._leave, True))
+
+    def _leave(self, ending: Ending) -> None:
+        """Leave the block, in its thread.
+
+        After an unconfirmed COMMIT, it is left as if that had succeeded, but without `on_commit`. A cache then drops
+        what the handler has changed, which is right in either case, and nothing announces a commit.
+        """
+        if self.leaving:
+            return
+        self.leaving = True
+        if ending.committed is None and self.shared:
+            _wait_for_old_session(self.alias, ending.wait_sql)
+        if not ending.committed:
+            self.hooks = []
+        CURRENT.set(self.call)  # until the block commits or rolls back
+        if ending.committed is False:
+            self._block.__exit__(RolledBack, RolledBack(), None)
+        else:
+            self._wrapper.needs_rollback = False  # only a late use can have set it
+            self._block.__exit__(None, None, None)
 
 
-def _run_hooks(hooks: Iterable[tuple[object, Callable[[], object], bool]]) -> None:
-    """Run the `on_commit` functions of one call. As in Django, an error skips the rest, unless it is `robust`."""
-    call = CURRENT.get()
-    _LOAN.set(None)
-    CURRENT.set(None)
-    for _, function, robust in hooks:
+class RolledBack(Exception):
+    """The block is left with this exception if the event's transaction was rolled back."""
+
+
+def _wait_for_old_session(name: str, wait_sql: str) -> None:
+    """A page could otherwise fill the cache again with the old row, just before the COMMIT takes effect."""
+    while wait_sql:
         try:
-            if isinstance(result := function(), CoroutineType):
-                result.close()
-                _log.error("on_commit callback failed", reason=f"{result.__qualname__}() has not run: {_ASYNC_HOOK}")
-        except BaseException as error:  # noqa: BLE001 - the event is committed, and other events' functions must run
-            _log.error("on_commit callback failed", reason=f"{class_name(error)} at {line_of(error)}", **details(error))
-            if call is not None and isinstance(error, NoTransaction):
-                call.report(Mistake(Kind.LATE_TASK, line_of(error)))
-            if not robust:
-                return
+            with connections[name].cursor() as cursor:
+                cursor.execute(wait_sql)
+        except DatabaseError as error:
+            if error.args[:1] == (LOCK_WAIT_TIMEOUT,):
+                continue
+        return
+
+
+def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) -> None:
+    """Run an `on_commit` function. Django would log the error of a robust one with its text, which can be data."""
+    CURRENT.set(None)
+    try:
+        if isinstance(result := function(), CoroutineType):
+            result.close()
+            _log.error("on_commit callback failed", reason=f"{result.__qualname__}() has not run: {_ASYNC_HOOK}")
+    except BaseException as error:
+        report(error)
+        if isinstance(error, NoTransaction):
+            call.report(Mistake(Kind.LATE_TASK, line_of(error)))
+        if not robust:
+            raise
 
 
 @cache
@@ -141,13 +210,14 @@ def _lent(original: type) -> type:
 
     class Lent(original):  # type: ignore[misc]
         rollback_exc: Exception | None
+        run_on_commit: list[_Hook]
 
-        def __init__(self, database: dict[str, Any], name: str, dbapi: GuardedConnection) -> None:
-            super().__init__(database, name)
-            self._dbapi, self._application = dbapi, dbapi.application
-            self.connection = _Connection(dbapi, self.Database)
-            self.in_atomic_block = True
-            self.atomic_blocks = [Atomic(name, savepoint=True, durable=False)]
+        def __init__(self, database: dict[str, Any], loan: _Loan) -> None:
+            super().__init__(database, loan.alias)
+            self._loan, self._application = loan, loan.call.dbapi.application
+            self._inside: list[tuple[object, dict[Savepoint, int]]] = []
+            self.connection = _Connection(loan, self.Database)
+            self.autocommit = True  # so that the block is the outermost one
             self.inc_thread_sharing()
 
         @property
@@ -156,17 +226,33 @@ def _lent(original: type) -> type:
                 servers[self._application] = super().mysql_server_data
             return servers[self._application]
 
+        def ensure_connection(self) -> None:
+            """Do nothing, so that an async handler can enter the block on the event loop."""
+
         def on_commit(self, func: Any, robust: bool = False) -> None:
+            call = self._loan.call
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
-                self._dbapi.refuse(_ASYNC_HOOK)
-            self.context = copy_context()
-            # Django only knows its own savepoints, and not those of `transaction.session`.
-            before = {one: one.rollbacks for one in INSIDE.get()}
+                call.dbapi.refuse(_ASYNC_HOOK)
+            super().on_commit(func, robust)
+            if self.in_atomic_block:
+                call.thread.kept = True
+                self._inside.append((self.run_on_commit[-1][0], {one: one.rollbacks for one in INSIDE.get()}))
 
-            def unless_undone() -> object:
-                return func() if all(one.rollbacks == count for one, count in before.items()) else None
+        def take_hooks(self) -> list[_Hook]:
+            """Django only drops the functions of its own savepoints, and not of those of `transaction.session`."""
+            undone = {id(ids) for ids, before in self._inside if any(one.rollbacks != n for one, n in before.items())}
+            hooks, self.run_on_commit, self._inside = self.run_on_commit, [], []
+            return [hook for hook in hooks if id(hook[0]) not in undone]
 
-            super().on_commit(unless_undone if callable(func) else func, robust)
+        def run_and_clear_commit_hooks(self) -> None:
+            """Let Django run the functions of each call by themselves, so that an error skips none of another."""
+            for call, hooks in self._loan.hooks:
+                self.run_on_commit = [
+                    (ids, partial(_run_hook, call, function, robust=robust), False)
+                    for ids, function, robust in (hooks if call.succeeded else ())
+                ]
+                with suppress(BaseException):  # it is logged
+                    call.context.copy().run(super().run_and_clear_commit_hooks)
 
         def savepoint(self) -> Any:
             try:
@@ -186,7 +272,7 @@ def _lent(original: type) -> type:
             # A block in which an error was caught ends without one, and Django undoes all of it without a word.
             if self.rollback_exc is not None and sys.exception() is None:
                 self.rollback_exc.add_note(_CAUGHT)
-                self._dbapi.fail(self.rollback_exc)
+                self._loan.call.dbapi.fail(self.rollback_exc)
             self.rollback_exc = None
             super().savepoint_rollback(sid)
 
@@ -197,11 +283,24 @@ def _lent(original: type) -> type:
 
 
 class _Connection:
-    """The part of mysqlclient's connection that Django uses inside `atomic`."""
+    """The part of mysqlclient's connection that Django uses for an `atomic` block."""
 
-    def __init__(self, dbapi: GuardedConnection, driver: Any) -> None:
-        self.cursor = partial(_Cursor, dbapi, driver)
-        self.commit, self.rollback, self.close = dbapi.commit, dbapi.rollback, dbapi.close
+    def __init__(self, loan: _Loan, driver: Any) -> None:
+        self._loan, self._driver = loan, driver
+
+    def cursor(self) -> _Cursor:
+        return _Cursor(self._loan.call.dbapi, self._driver)
+
+    def autocommit(self, _on: bool) -> None:
+        """Do nothing, because the lane has begun the transaction."""
+
+    def commit(self) -> None:
+        """Give the loan back. The lane has already ended the transaction, and what follows needs a real connection."""
+        if not self._loan.leaving:
+            self._loan.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {ENDS}")
+        CURRENT.set(None)
+
+    rollback = close = commit
 
 
 class _Cursor(Cursor):

@@ -3,7 +3,8 @@
 call          makes one call in a task of its own, and turns its errors into one failure
 router        a function for each type of task
 function      loads a function, and runs it on the event loop or in a thread
-threads       the thread of a plain function
+threads       the thread of a call
+ending        tells SQLAlchemy and Django how the transaction has ended
 watch         notices forgotten awaits, and writes through other connections
 handed        follows the work that a handler hands to threads and pools
 transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`

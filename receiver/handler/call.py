@@ -32,33 +32,30 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
+from receiver.handler.ending import tell
 from receiver.handler.function import Function, OnResult, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.router import NoRoute, Router, line_of_router, route
-from receiver.handler.threads import in_thread
 from receiver.handler.transaction import CURRENT, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.schema import outbox_advice
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import CallScope
-    from receiver.inbox.calls import Callback
+    from receiver.inbox.calls import Ending
 
 __all__ = ["AT_BEGIN", "VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
-AT_BEGIN: Final[set[Callable[[CallScope], object]]] = set()
-"""Called in the context of each call, before the function. `receiver.django` lends the transaction here."""
-
-CALLBACK_S: Final = 30.0
-"""After so long, a callback is left to its thread, so that one that hangs does not stop the receiver."""
+AT_BEGIN: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
+"""Awaited before each function, with the earlier calls that wait. `receiver.django` lends the transaction here."""
 
 _NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
 
@@ -95,11 +92,12 @@ class Handler:
                 calls.setdefault(function if function.batch else event.event_id, []).append(event)
         return list(calls.values())
 
-    async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event]) -> Sequence[Callback]:
+    async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
         """Make one call within the events' transaction, which must be rolled back after any exception.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        it, and HandlerFailed for everything else. Safe to cancel.
+        it, and HandlerFailed for everything else. If the call must learn of the outcome, it is added to `waiting`, also
+        after an exception. Safe to cancel.
         """
         function = self._function(events[0])
         assert function is not None
@@ -109,7 +107,7 @@ class Handler:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late = partial(late_write, call, function)
-            raised, caught = await _in_own_task(call, function, events)
+            raised, caught = await _in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or not await call.dbapi.undo():
                 break
             moved.add(call.misplaced)
@@ -120,23 +118,15 @@ class Handler:
             if failure is not None:
                 raise _failed(function, events[0], failure)
         await call.dbapi.clean_up()
-        return call.after_commit
 
-    async def after_commit(self, callbacks: Sequence[Callback]) -> None:
-        """Run callbacks in order, each in a thread. They log their own errors. If this is cancelled, say how many."""
-        left, reason = len(callbacks), "the receiver is stopping"
+    async def finish(self, waiting: Sequence[CallScope], ending: Ending | None) -> None:
+        """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""
         try:
-            for callback in callbacks:
-                try:
-                    await asyncio.wait_for(in_thread(callback), CALLBACK_S)
-                except TimeoutError:
-                    _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_S:.0f} s")
-                left -= 1
-        except (NotAllowed, RuntimeError) as no_thread:
-            reason = str(no_thread)
+            if ending is not None:
+                await tell(waiting, ending)
         finally:
-            if left:
-                _log.error("on_commit callbacks not run", reason=reason, calls=left)
+            for call in waiting:
+                call.thread.close()
 
     def _function(self, event: Event) -> Function | None:
         if isinstance(self._target, Function):
@@ -150,7 +140,7 @@ class Handler:
 
 
 async def _in_own_task(
-    call: CallScope, function: Function, events: Sequence[Event]
+    call: CallScope, function: Function, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
     """Return what the function has raised, and what else keeps its events from being stored.
 
@@ -162,9 +152,10 @@ async def _in_own_task(
         CURRENT.set(call)
         try:
             for prepare in AT_BEGIN:
-                prepare(call)
+                await prepare(call, waiting)
             with tracing.within_storage(events[0]):
                 await function.run(call, list(events))
+                await call.prepare()
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop
@@ -174,7 +165,7 @@ async def _in_own_task(
     caller = asyncio.current_task()
     assert caller is not None
     cancelling, returned = caller.cancelling(), False
-    call.task = asyncio.create_task(run(), name="receiver-handler")
+    call.task = asyncio.create_task(run(), name="receiver-handler", context=call.context)
     try:
         raised = await call.task
         returned = raised is None
@@ -182,7 +173,10 @@ async def _in_own_task(
         raised = cancelled
     finally:
         call.task = None
-        caught = await call.end(returned=returned)
+        try:
+            caught = await call.end(returned=returned)
+        finally:
+            waiting.append(call) if call.at_outcome else call.thread.close()
     if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancelling:
         raise raised
     return raised, caught

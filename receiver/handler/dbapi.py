@@ -63,6 +63,7 @@ class GuardedConnection(PoolProxiedConnection):
 
     `on_late` is called for each statement that comes after `end`. `blocking` says that a plain function has used
     its transaction in its thread. Such a call begins with a savepoint, because it may have to be repeated on the loop.
+    `told` says that the lane has ended the transaction, and that the libraries are now being told so.
     """
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
@@ -78,7 +79,7 @@ class GuardedConnection(PoolProxiedConnection):
         self._info: dict[Any, Any] = {}
         self.dbapi_connection = self.driver_connection = self
         self._undoable: bool | None = None  # the first statement decides
-        self.ended = self.blocking = False
+        self.ended = self.blocking = self.told = False
         self.failure: Exception | None = None
         self.on_late: Callable[[], object] = lambda: None
 
@@ -175,8 +176,9 @@ class GuardedConnection(PoolProxiedConnection):
             known[names] = tables
         return statement.text(known[names])
 
-    def commit(self) -> NoReturn:
-        self.refuse(f"commit() is refused, because {ENDS}")
+    def commit(self) -> None:
+        if not self.told:
+            self.refuse(f"commit() is refused, because {ENDS}")
 
     def rollback(self) -> None:
         # A session calls this while the error of its flush is on its way. Another exception would hide that one.

@@ -15,7 +15,6 @@ from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
-from receiver.handler.threads import in_thread
 from receiver.handler.transaction import SyncTransaction, Transaction
 
 if TYPE_CHECKING:
@@ -99,12 +98,15 @@ class Function:
         results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
 
         def run() -> Context:
-            results.append(self._function(SyncTransaction(call), argument))
-            if not functions.is_awaitable(results[0]):
-                call.flush()
+            try:
+                results.append(self._function(SyncTransaction(call), argument))
+                if not functions.is_awaitable(results[0]):
+                    call.flush()
+            finally:
+                call.keep_thread_for_listeners()
             return copy_context()
 
-        for variable, value in (await in_thread(run)).items():
+        for variable, value in (await call.thread.run(run)).items():
             variable.set(value)  # a wrapper may have set it for the coroutine that it returns
         return results.pop()
 

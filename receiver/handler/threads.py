@@ -1,4 +1,8 @@
-"""Run a plain function in a thread. Each call gets a new one, so that no thread-local value reaches another event."""
+"""The thread of a call. Each call has its own, so that no thread-local value reaches another event.
+
+Plugins keep what they know about a transaction in thread-local values. So a thread that is kept stays until the outcome
+is known, and runs all blocking work of its call: the function, Django's async methods, and what follows the COMMIT.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,11 @@ import asyncio
 import sys
 import threading
 import traceback
+from collections import deque
+from concurrent.futures import Executor, Future
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -27,55 +34,130 @@ MOST: Final = 512
 _places: Final = threading.BoundedSemaphore(MOST)
 
 
-async def in_thread(function: Callable[[], T]) -> T:
-    """Call a function in a copy of this context. If this is cancelled, the thread goes on, and nobody waits for it."""
-    loop, context = asyncio.get_running_loop(), copy_context()
-    ended: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
+class HandlerThread(Executor):
+    """Runs jobs in order. The thread starts with a job, and ends with the last one unless it is `kept`."""
 
-    def tell(outcome: tuple[Any, BaseException | None]) -> None:
-        if not ended.cancelled():
-            ended.set_result(outcome)
+    def __init__(self) -> None:
+        self.kept = False
+        self._closed = self._in_function = False
+        self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
+        self._changed = threading.Condition(threading.Lock())
+        self._thread: threading.Thread | None = None
+        self._spare: HandlerThread | None = None
 
-    def run() -> None:
-        outcome: tuple[Any, BaseException | None]
+    @property
+    def busy(self) -> bool:
+        """Whether a job is running."""
+        return bool(self._jobs)
+
+    async def run(self, function: Callable[[], T]) -> T:
+        """Call a function in a copy of this context. If this is cancelled, it goes on, and nobody waits for it."""
+        if self.busy:
+            return await self._other().run(function)
+        loop = asyncio.get_running_loop()
+        ended: asyncio.Future[tuple[T, BaseException | None]] = loop.create_future()
+
+        def tell(outcome: Any) -> None:
+            if not ended.cancelled():
+                ended.set_result(outcome)
+
+        def done(*outcome: Any) -> None:
+            self._in_function = False
+            _places.release()
+            with suppress(RuntimeError):  # the event loop is closed
+                loop.call_soon_threadsafe(tell, outcome)
+
+        if not _places.acquire(blocking=False):
+            raise NotAllowed(f"{MOST} earlier calls have never returned: give them a timeout, and restart the receiver")
+        self._in_function = True
+        self.add(partial(copy_context().run, function), done)
         try:
-            outcome = context.run(function), None
+            value, error = await ended
+        except asyncio.CancelledError as cancelled:
+            raise cancelled.with_traceback(_where(self._thread)) from None
+        if error is not None:
+            raise error
+        return value
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Take a job of `sync_to_async`."""
+        if self._in_function:
+            return self._other().submit(fn, *args, **kwargs)
+        future: Future[T] = Future()
+
+        def job() -> T | None:
+            return fn(*args, **kwargs) if future.set_running_or_notify_cancel() else None
+
+        def done(value: Any, error: BaseException | None) -> None:
+            if not future.cancelled():
+                future.set_result(value) if error is None else future.set_exception(error)
+
+        self.kept = True
+        self.add(job, done)
+        return future
+
+    def add(self, job: Callable[[], object], done: Callable[..., object] = lambda *_: None) -> None:
+        """Run a job after the others, and pass its value and its exception to `done`. Any thread can call this."""
+        with self._changed:
+            if self._thread is None:
+                thread = threading.Thread(target=self._work, name=NAME, daemon=True)
+                try:
+                    thread.start()
+                except RuntimeError as error:  # the system allows no more threads
+                    done(None, error)
+                    return
+                self._thread = thread
+            self._jobs.append((job, done))
+            self._changed.notify()
+
+    def close(self) -> None:
+        """Let the thread end with its last job."""
+        with self._changed:
+            self._closed = True
+            self._changed.notify()
+        if self._spare is not None:
+            self._spare.close()
+
+    def _other(self) -> HandlerThread:
+        """The running job may be waiting for the new one, as with `asyncio.run`. So that needs another thread."""
+        if self._spare is None:
+            self._spare = HandlerThread()
+            if self._closed:
+                self._spare.close()
+        return self._spare
+
+    def _work(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._jobs or self._closed or not self.kept)
+                if not self._jobs:
+                    self._thread = None
+                    break
+            self._run_next()
+        _close_django_connections()
+
+    def _run_next(self) -> None:
+        job, done = self._jobs[0]
+        outcome: tuple[object, BaseException | None]
+        try:
+            outcome = job(), None
         except BaseException as error:  # noqa: BLE001 - raised by the caller
             outcome = None, error
-        with suppress(RuntimeError):  # the event loop is closed
-            loop.call_soon_threadsafe(tell, outcome)
-        _places.release()
-        close_django_connections()
-
-    if not _places.acquire(blocking=False):
-        raise NotAllowed(f"{MOST} earlier calls have never returned: give them a timeout, and restart the receiver")
-    thread = threading.Thread(target=run, name=NAME, daemon=True)
-    try:
-        thread.start()
-    except RuntimeError:
-        _places.release()
-        raise
-    try:
-        value, error = await ended
-    except asyncio.CancelledError as cancelled:
-        raise cancelled.with_traceback(_where(thread)) from None
-    if error is not None:
-        raise error
-    result: T = value
-    return result
+        self._jobs.popleft()  # first, because the caller's next job must find the thread free
+        done(*outcome)
 
 
-def close_django_connections() -> None:
+def _close_django_connections() -> None:
     """Close the connections that Django has opened for this thread, as it does at the end of a request."""
     if (connections := getattr(sys.modules.get("django.db"), "connections", None)) is not None:
         with suppress(Exception):  # Django can be imported without settings
             connections.close_all()
 
 
-def _where(thread: threading.Thread) -> TracebackType | None:
+def _where(thread: threading.Thread | None) -> TracebackType | None:
     """Return a traceback that ends where the thread is now, so that a timeout names the user's line."""
     trace = None
-    if (innermost := sys._current_frames().get(thread.ident or 0)) is not None:  # noqa: SLF001 - the documented way
+    if thread and (innermost := sys._current_frames().get(thread.ident or 0)):  # noqa: SLF001 - the documented way
         for frame, line in traceback.walk_stack(innermost):
             trace = TracebackType(trace, frame, frame.f_lasti, line or 0)
     return trace

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import cached_property
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
@@ -20,6 +20,7 @@ from sqlalchemy.util import greenlet_spawn
 from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
 from receiver.handler.guard import ENDS, NotAllowed
+from receiver.handler.threads import HandlerThread
 from receiver.handler.values import bound, text_clause
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.function import Function
     from receiver.handler.mistakes import Mistake, Mistakes
+    from receiver.inbox.calls import Ending
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
@@ -42,6 +44,11 @@ CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", defau
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
 """A listener of a flush can make new changes. `Session.commit` flushes this often."""
+_SESSION_ENDS: Final = (
+    *("before_commit", "after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end"),
+    *("deleted_to_detached", "deleted_to_persistent", "pending_to_transient", "persistent_to_transient"),
+)
+"""The events that a session can have when its transaction ends."""
 _ENGINES_MOST: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
 """They have no connections, only a dialect that knows its server, and the cache of compiled statements."""
@@ -120,8 +127,9 @@ class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
     In a `strict` call, a write through another connection is refused, and not only reported. `at_end` are called when
-    the handler has returned. They can fail the event, and can add to `after_commit`. `moved` are the functions that
-    earlier calls for the same events have found `misplaced`. See `Function`.
+    the handler has returned. They can fail the event. `at_outcome` are called when the transaction has ended, in
+    `context`, each in the call's thread or else on the event loop. `moved` are the functions that earlier calls for the
+    same events have found `misplaced`; see `Function`. `loan` belongs to `receiver.django`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -135,7 +143,10 @@ class CallScope:
         self.task: asyncio.Task[Any] | None = None
         self.strict = self.returned = self.succeeded = False
         self.at_end: list[Callable[[], object]] = []
-        self.after_commit: list[Callable[[], object]] = []
+        self.at_outcome: list[tuple[Callable[[Ending], object], bool]] = []
+        self.context = copy_context()
+        self.thread = HandlerThread()
+        self.loan: Any = None
         self.moved: set[Function] = set()
         self.misplaced: Function | None = None
         self.transaction = Transaction(self)
@@ -155,6 +166,7 @@ class CallScope:
         assert isinstance(session.sync_session, _Session)
         session.sync_session.dbapi = self.dbapi
         self.dbapi.guard.unflushed = session.sync_session.unflushed
+        Session.begin(session.sync_session)
         return session
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
@@ -198,17 +210,56 @@ class CallScope:
                 self.dbapi.rollback()
         self.dbapi.refuse("each flush of the session makes new changes")
 
+    @property
+    def _has_listeners(self) -> bool:
+        """Whether anybody would notice the end of SQLAlchemy's transaction. Otherwise, it is not worth its time."""
+        if self._connection.dispatch.commit or self._connection.dispatch.rollback:
+            return True
+        return "session" in vars(self) and any(getattr(self.session.sync_session.dispatch, n) for n in _SESSION_ENDS)
+
+    def keep_thread_for_listeners(self) -> None:
+        """Let SQLAlchemy's listeners run in the thread in which a plain function has used its objects."""
+        if self.dbapi.blocking and self._has_listeners:
+            self.thread.kept = True
+
+    async def prepare(self) -> None:
+        """Do the half of `Session.commit` that comes before the COMMIT: `before_commit`, and the last flush."""
+        if "session" in vars(self) and self.dbapi.failure is None and self._has_listeners:
+            session = self.session.sync_session
+            # `prepare` is this method, but only accepts sessions for two-phase commits.
+            first_half = (session.get_transaction() or Session.begin(session))._prepare_impl  # noqa: SLF001
+            await (self.thread.run(first_half) if self.dbapi.blocking else greenlet_spawn(first_half))
+
+    def _finish(self, ending: Ending) -> None:
+        """End SQLAlchemy's transaction as MySQL's has ended. In doubt, it announces neither outcome."""
+        session = self.session.sync_session if "session" in vars(self) else None
+        try:
+            if ending.committed and self.succeeded:
+                Connection.commit(self._connection)
+                if session is not None:
+                    Session.commit(session)
+            elif ending.committed is not None or not self.succeeded:
+                if session is not None:
+                    Session.rollback(session)
+                Connection.rollback(self._connection)
+        finally:
+            if session is not None:
+                Session.close(session)
+
     async def end(self, *, returned: bool) -> Exception | None:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
         self.returned = returned
         await self.dbapi.end()
         for action in self.at_end:
             action()
+        if self._has_listeners:
+            self.at_outcome.insert(0, (self._finish, self.dbapi.blocking))
         # After a timeout, a thread can still be using the session.
         if returned and "session" in vars(self):
             if self.session.new or self.session.dirty or self.session.deleted:
                 self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
-            self.session.expunge_all()
+            if not self._has_listeners:
+                self.session.expunge_all()
         self.succeeded = returned and self.dbapi.failure is None
         return self.dbapi.failure
 
@@ -233,18 +284,26 @@ def _engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
     def another() -> NoReturn:
         raise NotAllowed("another connection would not commit with the event: use transaction.connection")
 
-    dialect = MySQLDialect_aiomysql(dbapi=MySQLDialect_aiomysql.import_dbapi())
+    dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
     engine = Engine(NullPool(another), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
     event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
 
 
+class _Dialect(MySQLDialect_aiomysql):
+    supports_statement_cache = True
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        if not connection.dbapi.told:  # a savepoint that was left open has ended with the transaction
+            super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+
 class _NeverEnds:
     dbapi: GuardedConnection
 
     def commit(self) -> NoReturn:
-        self.dbapi.commit()
+        self.dbapi.refuse(f"commit() is refused, because {ENDS}")
 
     def rollback(self) -> NoReturn:
         self.dbapi.refuse(f"rollback() is refused, because {ENDS}")

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 T = TypeVar("T")
-
-Callback: TypeAlias = Callable[[], object]
 
 HANDLER_S: Final = 4.0
 """Running out of time is only the handler's failure if it had at least so long for this event."""
@@ -53,17 +51,27 @@ _NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is no
 _log: Final = get_logger(__name__)
 
 
+class Ending(NamedTuple):
+    """How a transaction has ended. `committed` is None if its COMMIT got no answer.
+
+    The old session may then still commit. `wait_sql` is a query that returns when it no longer can, if there is one.
+    """
+
+    committed: bool | None
+    wait_sql: str = ""
+
+
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Return the events of each call. Those that need none are left out."""
 
-    async def invoke(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[Callback]:
-        """Make one call, and return what must run after the COMMIT. Raises HandlerFailed and StatementFailed."""
+    async def invoke(self, transaction: Transaction, events: Sequence[Event], waiting: list[Any]) -> None:
+        """Make one call. Add it to `waiting` if it needs the outcome. Raises HandlerFailed and StatementFailed."""
 
-    async def after_commit(self, callbacks: Sequence[Callback]) -> None:
-        """Run these. Raises nothing. Safe to cancel."""
+    async def finish(self, waiting: Sequence[Any], ending: Ending | None) -> None:
+        """Tell these calls the outcome, or with None only release them. Raises nothing. Safe to cancel."""
 
 
 class Calls:
@@ -86,40 +94,53 @@ class Calls:
         self._session = (0, "")
         self.overrun: BaseException | None = None
         """What ended the call that ran out of time."""
-        self._callbacks: list[Callback] = []
+        self._waiting: list[Any] = []
         self.current: Sequence[Event] = ()
         self.returned = self.done = 0
         self.took_s = 0.0
 
-    async def transact(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Like `Lane.run`, for a `work` that uses `handle`. Raises HandlerFailed if a call has used up its time."""
+    async def transact(
+        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
+    ) -> T:
+        """Like `Lane.run`, for a `work` that uses `handle`. Afterwards, tell the calls the outcome; see `Ending`.
+
+        Raises HandlerFailed if a call has used up its time.
+        """
+        ending = None
         try:
-            self._callbacks = []
-            value = await lane.run(work, budget_s=self._deadline - self._now())
+            value = await self._commit(lane, work)
+            ending = Ending(committed=True)
+        except CommitUnconfirmed as error:
+            ending = Ending(None, wait_sql())
+            if self._waiting:  # if the next try finds the events stored, nothing tells by whose transaction
+                reason = "the COMMIT got no answer; they only run if the handler is called again"
+                _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
+            raise
+        except Exception:
+            ending = Ending(committed=False)
+            raise
+        finally:
+            if self._waiting:
+                waiting, self._waiting, begun = self._waiting, [], self._now()
+                await self._on_result.finish(waiting, ending)
+                if ending is not None and ending.committed:
+                    self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
+        return value
+
+    async def _commit(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        try:
+            return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
             if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     await self._clean_up(lane)  # it may have cancelled a statement itself
-                elif isinstance(error, CommitUnconfirmed) and self._callbacks:
-                    # If the next try finds the events stored, nothing tells by whose transaction.
-                    reason = "the COMMIT got no answer; they only run if the handler is called again"
-                    _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
                 raise
-        else:
-            await self._after_commit()
-            return value
         if not await self._clean_up(lane):
             raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
         if self._had_s < HANDLER_S:
             raise NotCommitted(None, Kind.RETRY, Stage.WORKING, BUDGET_SPENT)
         reason = f"it did not end within {self._had_s:.1f} s"
         raise HandlerFailed(self.current[0].event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
-
-    async def _after_commit(self) -> None:
-        if self._callbacks:
-            begun = self._now()
-            await self._on_result.after_commit(self._callbacks)
-            self.took_s += self._now() - begun  # so that slow callbacks make groups smaller, and do not pile up
 
     async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
@@ -144,7 +165,7 @@ class Calls:
     ) -> None:
         self.current = events
         try:
-            self._callbacks += await self._on_result.invoke(transaction, events)
+            await self._on_result.invoke(transaction, events, self._waiting)
         except BaseException as error:
             if limit.expired():
                 self.overrun = error

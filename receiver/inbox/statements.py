@@ -99,6 +99,11 @@ LOCK_IF_FREE: Final = compile_statement(
 )
 """Lock a recorded event. Returns no row if another session has it."""
 
+WAIT_FOR_INSERT: Final = compile_statement(
+    select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(read=True)
+)
+"""Wait until the session that has inserted an event has committed or rolled back."""
+
 
 def _move_time(by: str) -> Statement:
     moved = receiver_inbox.c.accepted_at + literal_column(f"INTERVAL {by} MICROSECOND")

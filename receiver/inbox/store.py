@@ -26,6 +26,7 @@ from receiver.inbox.statements import (
     SELECT_EARLIER_VERSIONS,
     SELECT_MANY,
     SELECT_VERSIONS,
+    WAIT_FOR_INSERT,
 )
 
 if TYPE_CHECKING:
@@ -150,7 +151,7 @@ class Store:
             work = partial(self.write, records, calls, compare=compare)
             try:
                 if calls is not None:
-                    return verdicts | await calls.transact(self._lane, work)
+                    return verdicts | await calls.transact(self._lane, work, partial(self._wait_sql, records[0]))
                 return verdicts | await self._lane.run(work, budget_s=self._left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
@@ -162,6 +163,9 @@ class Store:
                 if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == ROUNDS:
                     raise
                 look, compare = False, True
+
+    def _wait_sql(self, record: Record) -> str:
+        return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _known(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
         """Compare committed rows in a new transaction, not in one with the locks of a failed INSERT.

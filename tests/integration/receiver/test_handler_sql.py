@@ -201,8 +201,8 @@ async def test_nothing_of_one_event_reaches_another(receiver, lane):
     for second in (lambda tx, _: tx.execute("ROLLBACK TO early"), lambda *_: kept[-1].execute(add("late"))):
 
         async def both(transaction, second=second):
-            await Handler(first).invoke(transaction, [an_event(1)])
-            await Handler(second).invoke(transaction, [an_event(2)])
+            await Handler(first).invoke(transaction, [an_event(1)], [])
+            await Handler(second).invoke(transaction, [an_event(2)], [])
 
         with pytest.raises(HandlerFailed, match="NotAllowed"):
             await lane.run(both, budget_s=30)

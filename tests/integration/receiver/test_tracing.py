@@ -181,7 +181,7 @@ async def test_the_receivers_handler_runs_in_its_events_span_although_events_sha
         for event in events:
             stack.enter_context(tracing.storage(event, table="inbox", consumer_name="view"))
         for event in events:
-            await receiver.lane().read(lambda tx, event=event: Handler(on_result).invoke(tx, [event]), budget_s=30)
+            await receiver.lane().read(lambda tx, event=event: Handler(on_result).invoke(tx, [event], []), budget_s=30)
     parents = {span["name"]: span["parent_id"] for span in spans.ended()}
     stored = {span["attributes"]["messaging.message.id"]: span_id(span) for span in spans.ended()[2:]}
     assert [parents[f"own {event.event_id}"] for event in events] == [stored[event.event_id] for event in events]

@@ -1,0 +1,76 @@
+"""Tell SQLAlchemy and Django how the transaction of some calls has ended, so that they tell their plugins."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from sqlalchemy.util import greenlet_spawn
+
+from orbit.runtime.logs import get_logger
+from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.handler.guard import NotAllowed
+from receiver.handler.transaction import CURRENT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from receiver.handler.transaction import CallScope
+    from receiver.inbox.calls import Ending
+
+CALLBACK_S: Final = 30.0
+"""After this time, callbacks are left to their thread, so that one that hangs does not stop the receiver."""
+IN_DOUBT_S: Final = 1.0
+"""After an unconfirmed COMMIT, Django's thread waits for the old session. The next try need not wait as long."""
+
+_log: Final = get_logger(__name__)
+
+
+async def tell(calls: Sequence[CallScope], ending: Ending) -> None:
+    """Run the steps that wait for the outcome, in the order of the calls. Raises nothing.
+
+    If this is cancelled, the remaining steps are left out, as they are when the process dies.
+    """
+    left = len(calls)
+    try:
+        for call in calls:
+            call.dbapi.told = True
+            for step, in_thread in call.at_outcome:
+                await _run(call, partial(_guarded, step, ending), ending, in_thread=in_thread)
+            left -= 1
+    except (NotAllowed, RuntimeError) as no_thread:
+        _log.error("on_commit callbacks not run", reason=str(no_thread), calls=left)
+    except asyncio.CancelledError:
+        _log.error("on_commit callbacks not run", reason="the receiver is stopping", calls=left)
+        raise
+
+
+async def _run(call: CallScope, step: Callable[[], None], ending: Ending, *, in_thread: bool) -> None:
+    context = call.context.copy()
+    try:
+        async with asyncio.timeout(IN_DOUBT_S if ending.committed is None else CALLBACK_S):
+            if not in_thread:
+                await asyncio.create_task(greenlet_spawn(step), name="receiver-handler", context=context)
+            elif call.thread.busy:  # the handler has run out of time, and still uses the same objects
+                call.thread.add(partial(context.run, step))
+            else:
+                await call.thread.run(partial(context.run, step))
+    except TimeoutError:
+        if ending.committed is not None:
+            _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_S:.0f} s")
+
+
+def _guarded(step: Callable[[Ending], object], ending: Ending) -> None:
+    CURRENT.set(None)  # a callback is not part of the transaction, and may write through any connection
+    try:
+        step(ending)
+    except asyncio.CancelledError:
+        raise
+    except BaseException as error:  # noqa: BLE001 - the outcome is final, and the callbacks of other events must run
+        report(error)
+
+
+def report(error: BaseException) -> None:
+    """Log the error of a callback that has run after the transaction."""
+    _log.error("on_commit callback failed", reason=f"{class_name(error)} at {line_of(error)}", **details(error))
