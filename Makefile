@@ -73,12 +73,13 @@ compat: $(installed) ## Check that the programs and databases of each release wo
 lowest := .cache/lowest
 pip_lowest := $(venv)/bin/python -m pip --python $(lowest)/bin/python --disable-pip-version-check install --quiet
 packages := -c 'import sysconfig; print(sysconfig.get_path("purelib"))'
+share_venv = $(venv)/bin/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!a})")' \
+  >"$$($(@D)/bin/python $(packages))/shared.pth"
 $(lowest)/.installed: $(installed) tests/support/lowest.py
 	@$(venv)/bin/python -m venv --clear --without-pip $(lowest)
 	@$(venv)/bin/python -m tests.support.lowest >$(lowest)/constraints.txt
 	@$(pip_lowest) --no-compile --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing]' opentelemetry-sdk >&2
-	@$(venv)/bin/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!a})")' \
-	  >"$$($(lowest)/bin/python $(packages))/shared.pth"
+	@$(share_venv)
 	@touch $@
 
 .PHONY: test-lowest
@@ -103,9 +104,22 @@ install_site = bin/python -m pip --disable-pip-version-check install --quiet -e 
 	@$(@D)/$(install_site) Django >&2
 	@touch $@
 
+# The plugins of Django and SQLAlchemy. Their environment takes both frameworks, in the locked versions, from .venv.
+.cache/plugins/.installed: $(installed) tests/support/plugins/requirements.txt
+	@$(venv)/bin/python -m venv --clear --without-pip $(@D)
+	@$(share_venv)
+	@$(venv)/bin/python -m pip --python $(@D)/bin/python --disable-pip-version-check install --quiet --no-deps \
+	  -r tests/support/plugins/requirements.txt >&2
+	@touch $@
+
+.PHONY: test-plugins
+test-plugins: .cache/plugins/.installed ## Compare a handler's transaction with a plain one, under real plugins
+	@pytest -q tests/integration/receiver/plugins/check_plugins.py
+
+django_sites := .cache/django-oldest .cache/django-newest
 .PHONY: test-django
-test-django: .cache/django-oldest/.installed .cache/django-newest/.installed ## Test the oldest and newest Django with both drivers
-	@for site in $(^D); do for driver in PyMySQL mysqlclient; do \
+test-django: test-plugins $(django_sites:=/.installed) ## Test the plugins, and the oldest and newest Django with both drivers
+	@for site in $(django_sites); do for driver in PyMySQL mysqlclient; do \
 	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
 	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
 	done; done

@@ -1,0 +1,28 @@
+"""Real plugins of Django and SQLAlchemy, to compare a handler's transaction with the framework's own.
+
+Plugins patch their framework for the whole process, so each site runs in its own: `python -m tests.support.plugins`.
+
+- `plugin`: what the comparison needs of a plugin, and the journal of callbacks
+- `django_site`, `sqlalchemy_site`: set a framework up, and run its own transaction
+- `with_cachalot`, `with_cacheops`, `with_django`, `with_sqlalchemy`: the plugins of each site
+- `ways`: run the same calls in the framework's transaction, or in the receiver
+- `scenarios`: the calls, and what is observed
+"""
+
+SITES = {
+    # Each of the two caches patches Atomic, so together one could hide what the other lacks.
+    "cachalot": ("cachalot",),
+    "cacheops": ("cacheops",),
+    "django": (
+        "on_commit",
+        "simple_history",
+        "reversion",
+        "auditlog",
+        "cleanup",
+        "watson",
+        "lifecycle",
+        "celery",
+        "dirtyfields",
+    ),
+    "sqlalchemy": ("listeners", "continuum", "sqlalchemy_file", "depot", "dogpile"),
+}
