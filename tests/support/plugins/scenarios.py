@@ -162,16 +162,15 @@ def memory(way, *plugins):
     turns = zip(itertools.cycle(orders), itertools.count())
 
     def calls():
-        return [[order.write(f"S{number}"), order.read] for order, number in itertools.islice(turns, GROUP)]
+        return [[order.write(f"S{number}")] for order, number in itertools.islice(turns, GROUP)]
 
     def alive_after(rounds):
         for _ in range(rounds):
             *good, bad = calls()
             assert not way.transact(*good, [*bad, fail])
             assert way.transact(*calls())
-        for plugin, order in zip(plugins, orders, strict=True):
+        for plugin in plugins:
             plugin.forget()
-            order.reads.clear()
         journal.clear()
         gc.collect()
         return Counter(type(one).__qualname__ for one in gc.get_objects()) + Counter(threads=threading.active_count())

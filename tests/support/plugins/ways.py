@@ -1,6 +1,6 @@
 """The ways to run a transaction: the framework's own, and the receiver's with a plain or an async handler.
 
-A transaction is a list of calls, one for each event. A call is a list of steps, and a step is a function of the session.
+A transaction is a list of calls, one for each event. A call is a list of steps, which are functions of the session.
 """
 
 import asyncio
@@ -83,7 +83,9 @@ class Receiver(Way):
 
     def transact(self, *calls, before_commit=None):
         """Return whether the calls were committed. `before_commit` runs while a proxy holds the COMMIT back."""
-        group = [(make_event(), call) for call in calls]
+        # The store calls the handler in the order of the tasks' ids.
+        events = sorted((make_event() for _ in calls), key=lambda event: event.task_id)
+        group = list(zip(events, calls, strict=True))
         return _wait(self._store(self._lane, group) if before_commit is None else self._held(group, before_commit))
 
     def lose_commit(self, fault, call):
