@@ -24,7 +24,7 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.connection.session import for_server
-from orbit.mysql.errors import NotCommitted
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
@@ -109,7 +109,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
 async def _add_indexes(lane: Lane) -> None:
     """An older quarantine lacks its indexes. They only save time, so an account without INDEX can migrate too."""
     for index in receiver_quarantine.indexes:
-        with suppress(NotCommitted):  # the index exists, or the account may not create it
+        with suppress(DatabaseError):  # the index exists, or the account may not create it
             await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_S)
 
 

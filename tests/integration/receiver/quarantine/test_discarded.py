@@ -3,13 +3,13 @@
 import re
 
 import pytest
-from receiver.repair.loss.excused import read_excuses
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient
 from receiver.commands.status import collect
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
+from receiver.restore.excused import read_excuses
 from receiver.settings import load_consume
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
