@@ -7,6 +7,7 @@ from collections import Counter
 
 from tests.support.plugins.plugin import journal
 from tests.support.plugins.ways import Planned
+from tests.support.processes.waiting import wait_until
 from toxiproxy import CutBeforeCommit, DropCommitOk
 
 ROUNDS = 50
@@ -151,6 +152,13 @@ def lost_answer(way, plugin, committed):
     in_doubt = _seen(order)
     assert again()
     return {"in doubt": in_doubt, "settled": _seen(order)}
+
+
+def late_commit(way, plugin):
+    order = Order(way, plugin)
+    way.commit_late([order.write("PAID")], meanwhile=order.look)
+    wait_until(lambda: _seen(order)["orders"][0]["page"] == "PAID", "the page to show the committed row")
+    return _seen(order)
 
 
 def memory(way, *plugins):

@@ -7,6 +7,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.lane import Lane
@@ -94,6 +95,21 @@ class Receiver(Way):
         _wait(self._lost(group, fault))
         return lambda: _wait(self._store(self._lane, group))
 
+    def commit_late(self, call, meanwhile):
+        """Run a call whose COMMIT only reaches MySQL after the receiver has given it up, and after `meanwhile`."""
+
+        async def work():
+            async with MySQLProxy(*self._dsn.hosts[0]) as proxy, self._through(proxy, commit_s=0.2) as lane:
+                armed = proxy.arm(HoldCommit(released := asyncio.Event()))
+                with suppress(CommitUnconfirmed):
+                    await self._store(lane, [(make_event(), call)])
+                assert (armed.fired, armed.finished) == (True, False)
+                await asyncio.to_thread(meanwhile)
+                released.set()
+                await armed.wait_finished(DEADLINE_S)
+
+        _wait(work())
+
     async def _held(self, group, before_commit):
         async with MySQLProxy(*self._dsn.hosts[0]) as proxy, self._through(proxy) as lane:
             armed = proxy.arm(HoldCommit(released := asyncio.Event()))
@@ -116,8 +132,8 @@ class Receiver(Way):
             else:
                 raise AssertionError("the COMMIT was not reported as unconfirmed")
 
-    def _through(self, proxy):
-        return Lane(self._dsn.with_host("127.0.0.1", proxy.port), name="plugins", times=PATIENT)
+    def _through(self, proxy, **times):
+        return Lane(self._dsn.with_host("127.0.0.1", proxy.port), name="plugins", times=replace(PATIENT, **times))
 
     async def _store(self, lane, group):
         # The queue would form the groups by the handler's speed, which depends on the machine's load.

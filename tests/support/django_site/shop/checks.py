@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
+from unittest.mock import patch
 from uuid import UUID
 
 from asgiref.sync import async_to_sync, sync_to_async
@@ -22,6 +23,7 @@ from receiver.django import outbox
 from receiver.django.config import dsn_of_tests
 from receiver.handler.call import Handler
 from receiver.handler.guard import NotAllowed
+from receiver.inbox.calls import Calls
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
 from receiver.outbox import task
@@ -208,6 +210,46 @@ class Handlers(TransactionTestCase):
         assert "later() has not run" in str(vars(logs.records[0]))
         run(partial(register, partial(async_to_sync(later), "wrapped")))
         assert names() == {"before", "after", "wrapped"}
+
+    def test_a_plugin_sees_one_block_in_one_thread_for_a_whole_group(self):
+        seen, enter, leave = [], transaction.Atomic.__enter__, transaction.Atomic.__exit__
+
+        def note(what):
+            seen.append((what, threading.get_ident()))
+
+        def entered(block):
+            note("enter")
+            enter(block)
+
+        def left(block, kind, *rest):
+            leave(block, kind, *rest)
+            note(f"leave with {Thing.objects.count()} rows" if kind is None else "roll back")
+
+        def handler(_, event):
+            Thing.objects.create(name=event.event_id)
+            transaction.on_commit(lambda: (note("on_commit"), 1 / 0))
+            if event.key == "bad":
+                raise LookupError
+
+        async def store(dsn, *keys):
+            events, deadline = [make_event(key=key) for key in keys], asyncio.get_running_loop().time() + 60
+            async with Lane(dsn, name="checks") as lane:
+                inbox = Store(lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler))
+                await inbox.apply_group(events, deadline, Calls(inbox.on_result, deadline))
+
+        dsn = DSN.parse(dsn_of_tests())
+        with patch.multiple(transaction.Atomic, __enter__=entered, __exit__=left), self.assertLogs("receiver", "ERROR"):
+            asyncio.run(store(dsn, "a", "b"))
+            assert len({thread for _, thread in seen}) == 1
+            self.assertRaises(HandlerFailed, asyncio.run, store(dsn, "c", "bad"))
+        assert [what for what, _ in seen] == [
+            *("enter", "on_commit", "on_commit", "leave with 2 rows"),
+            *("enter", "roll back"),
+        ]
+
+    def test_async_methods_work_under_a_plain_functions_own_loop(self):
+        run(lambda _: asyncio.run(Thing.objects.acreate(name="own loop")).name)
+        assert names() == {"own loop"}
 
     def test_a_write_through_another_alias_is_noticed(self):
         def handler(_, event):
