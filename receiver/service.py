@@ -9,8 +9,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Self
 
 from orbit.mysql.allowance import Allowance
+from orbit.runtime.advice import as_typed
+from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
+from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import log_end, reason
 from receiver.consume.run import consume, locate
 from receiver.django.config import from_running_django
@@ -46,7 +49,7 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
-            variables = {**variables, **from_running_django(variables, dsn)}
+            variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
         except WRONG as error:
             raise InvalidConfiguration(str(error)) from None
         self._settings = from_arguments(
@@ -76,7 +79,7 @@ class Receiver:
             return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
         task = self._task
         error = task.exception() if task is not None and task.done() and not task.cancelled() else None
-        return {"receiver": "not running" if error is None else reason(error)}
+        return {"receiver": "not running" if error is None else as_typed(reason(error))}
 
     async def wait(self) -> None:
         """Wait until the receiver has ended, and raise the error that ended it. Cancelling this does not stop it."""
@@ -92,6 +95,8 @@ class Receiver:
         """Start. While Orbit answers that it is not available yet, wait. If this is cancelled, nothing stays open."""
         if self._task is not None and not self._task.done():
             raise RuntimeError("this receiver is already running; create one for each subscription")
+        separate_loops()
+        enable_loggers()
         warn_of_exposure(self._settings.dsn)
         self._shutdown, self._monitor, self._unseen = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()

@@ -15,6 +15,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
+from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests, rows_of_tests
 from receiver.handler.call import Handler
@@ -98,6 +99,7 @@ async def apply(
     `init` and `Store.apply`.
     """
     check_handler(handler)
+    separate_loops()
     if dsn is None:
         dsn = await dsn_of_async_tests()
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)

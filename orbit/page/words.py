@@ -6,6 +6,8 @@ import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.runtime.advice import as_typed
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
@@ -79,6 +81,7 @@ def escape_layout(value: object) -> object:
 
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
+    "as_typed": as_typed,
     "moment": moment,
     "number": number,
     "short": short,

@@ -61,12 +61,17 @@ def notes_of(error: BaseException) -> list[object]:
     return notes if type(notes) is list else []
 
 
+def traceback_of(error: BaseException) -> Any:
+    """Return the traceback of an exception, or None if it was never raised."""
+    return _TRACEBACK.__get__(error)
+
+
 def line_of(error: BaseException) -> str:
     """Return the line that raised, or the line of the user's program that called the library which raised.
 
     Of a group, this is the line of its first member.
     """
-    trace = _TRACEBACK.__get__(members(error)[0])
+    trace = traceback_of(members(error)[0])
     return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)])
 
 

@@ -3,6 +3,8 @@
 Each record is one line, as JSON unless stderr is a terminal. Secrets are kept out of the logs: members whose names
 suggest a credential or a body are dropped, values that are not plain scalars appear only as the name of their type, and
 exceptions appear as classes and positions without their texts (because a database error quotes the rejected row).
+
+The application's own logging stays as it is, and its handlers also get this project's warnings and errors.
 """
 
 from __future__ import annotations
@@ -11,8 +13,8 @@ import json
 import logging
 import sys
 import traceback
-from collections.abc import Mapping, MutableMapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, Final, Never, TextIO, TypeAlias, cast
@@ -20,7 +22,10 @@ from typing import Any, Final, Never, TextIO, TypeAlias, cast
 import msgspec
 import structlog
 
+from orbit.runtime.advice import as_typed
+from orbit.runtime.exceptions import is_a
 from orbit.runtime.process.streams import background_stderr
+from orbit.runtime.records import emit, enable_loggers, is_ours, logs_details
 
 DENIED: Final = ("token", "password", "secret", "proof", "result", "payload", "dsn", "authorization")
 """A member is never logged if its name contains one of these words."""
@@ -33,22 +38,83 @@ _SCALARS: Final = (str, int, float)
 
 _FIRST: Final = ("timestamp", "level", "logger", "message")
 
-_FACTORY: Final = structlog.stdlib.LoggerFactory()
-"""In structlog's configuration, it shows that `configure_logging` was called."""
+_ADVICE: Final = ("reason", "todo", "command")
+"""The members that can suggest a command."""
+
+_LEVELS: Final = {name.lower(): level for name, level in logging.getLevelNamesMapping().items()} | {
+    "exception": logging.ERROR
+}
 
 _Record: TypeAlias = MutableMapping[str, Any]
 
 
-def configure_logging(level: str = "INFO", stream: TextIO | None = None, *, as_json: bool | None = None) -> None:
+class _Console(logging.StreamHandler[TextIO]):
+    """Writes this project's lines, and those records of others for which the application has no place of its own."""
+
+    def __init__(self, stream: TextIO, lowest: int, descriptors: tuple[int, ...]) -> None:
+        super().__init__(stream)
+        self.lowest = lowest
+        self.steps: list[Any] = []
+        """The processors of this project's loggers. They are not structlog's own, which belong to the application."""
+        self._descriptors = descriptors
+
+    def install(self) -> None:
+        """Become the first handler of the root logger, and configure structlog unless the application has done so."""
+        logging.root.handlers = [self, *(one for one in logging.root.handlers if not isinstance(one, _Console))]
+        enable_loggers()
+        if not structlog.is_configured():
+            structlog.configure(self.steps, structlog.stdlib.BoundLogger, logger_factory=_FACTORY)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether to write a record of `logging`. No record is written both here and by the application's console."""
+        if not _unwritten(record):
+            return False
+        consoles, root = self.consoles(record.name), logging.root.handlers
+        if any(one not in root and one.level <= record.levelno and one.filter(record) for one in consoles):
+            return False
+        if is_ours(record.name):
+            vars(record)[_WRITTEN] = True
+            return True
+        return all(one is self for one in root)
+
+    def consoles(self, name: str) -> list[logging.Handler]:
+        """Return the application's handlers that print a logger's records. From now on they skip what is written."""
+        found = []
+        logger: logging.Logger | None = logging.getLogger(name)
+        while logger is not None:
+            for one in logger.handlers:
+                with suppress(AttributeError, OSError, ValueError):  # it has no stream, or that has no descriptor
+                    if one is not self and cast("Any", one).stream.fileno() in self._descriptors:
+                        one.addFilter(_unwritten)
+                        found.append(one)
+            logger = logger.parent
+        return found
+
+
+_WRITTEN: Final = "_orbit_written"
+_FACTORY: Final = structlog.stdlib.LoggerFactory()
+"""In structlog's configuration, it shows that this configuration is ours."""
+
+_console: _Console | None = None
+"""None inside somebody else's program, which never calls `configure_logging`."""
+
+
+def configure_logging(
+    level: str = "INFO", stream: TextIO | None = None, *, as_json: bool | None = None, prints_data: bool = True
+) -> None:
     """Write all records of `level` and above to `stream` (default: stderr), as JSON unless it is a terminal.
 
-    This replaces any earlier configuration. Call it once, at the start of a process. A reader of stderr that is slow or
-    has stopped delays nothing: lines that nobody reads are dropped, and one line says how many.
+    Call it once, at the start of a process. A reader of stderr that is slow or has stopped delays nothing: lines that
+    nobody reads are dropped, and one line says how many. If the process `prints_data`, this project's records are kept
+    from the application's handlers on stdout.
     """
+    global _console  # noqa: PLW0603 - logging belongs to the process
+    _step_aside()
     background = background_stderr() if stream is None else None
     out = sys.stderr if stream is None else stream
     if as_json is None:
         as_json = not out.isatty()
+    handler = _console = _Console(out, _LEVELS[level.lower()], (1, 2) if prints_data else (2,))
     common: list[Any] = [
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_log_level,
@@ -63,21 +129,39 @@ def configure_logging(level: str = "INFO", stream: TextIO | None = None, *, as_j
         foreign_pre_chain=[*common, _first_line],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderer],
     )
-    handler = logging.StreamHandler(out)
     handler.setFormatter(formatter)
     if background is not None:
         background.lost = partial(_lost, formatter)
-    logging.basicConfig(level=level, handlers=[handler], force=True)
-    for name in _QUIET:
-        logging.getLogger(name).setLevel(logging.WARNING)
+    if not logging.root.handlers:
+        logging.root.setLevel(level)
+    for quiet in map(logging.getLogger, _QUIET):
+        quiet.setLevel(quiet.level or logging.WARNING)
     logging.captureWarnings(True)
-    structlog.configure(
-        # Not through logging of the standard library, which takes three times as long.
-        processors=[structlog.stdlib.filter_by_level, *common, *renderer, partial(_write, handler)],
-        logger_factory=_FACTORY,
-        wrapper_class=structlog.stdlib.BoundLogger,
-        cache_logger_on_first_use=False,
-    )
+    # Lines are not written through logging of the standard library, which takes three times as long.
+    handler.steps = [partial(_share, handler), *common, *renderer, partial(_write, handler)]
+    handler.install()
+
+
+@contextmanager
+def importing_application() -> Iterator[None]:
+    """Let modules that are imported in this context configure logging: `basicConfig` does nothing beside a handler."""
+    if _console is None:
+        yield
+        return
+    _step_aside()
+    last_resort, logging.lastResort = logging.lastResort, _console
+    try:
+        yield
+    finally:
+        logging.lastResort = last_resort
+        _console.install()
+
+
+def _step_aside() -> None:
+    if _console is not None:
+        logging.root.removeHandler(_console)
+    if structlog.get_config()["logger_factory"] is _FACTORY:
+        structlog.reset_defaults()
 
 
 def get_logger(name: str) -> structlog.stdlib.BoundLogger:
@@ -90,8 +174,8 @@ def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, st
 
     In JSON, structlog only makes their common part. A whole line would cost more than storing an event.
     """
-    steps, logger = structlog.get_config()["processors"], logging.getLogger(name)
-    if _as_json not in steps or any(map(_denied, rows[0])):
+    steps, logger = [] if _console is None else _console.steps, logging.getLogger(name)
+    if _as_json not in steps or _LEVELS[level] >= logging.WARNING or any(map(_denied, rows[0])):
         one = getattr(get_logger(name), level)
         for row in rows:
             one(message, **row)
@@ -110,22 +194,58 @@ class _Logger:
     """
 
     def __init__(self, name: str) -> None:
-        self._own = structlog.stdlib.get_logger(name)
-        self._guest = structlog.stdlib.BoundLogger(logging.getLogger(name), [_describe_exception, _hand_over], {})
+        self._logger = logging.getLogger(name)
 
     def __getattr__(self, method: str) -> Any:
-        return getattr(self._own if structlog.get_config()["logger_factory"] is _FACTORY else self._guest, method)
+        steps = [_hand_over] if _console is None else _console.steps
+        return getattr(structlog.stdlib.BoundLogger(self._logger, steps, {}), method)
 
 
 def _hand_over(logger: logging.Logger, method: str, record: _Record) -> Never:
-    method = "error" if method == "exception" else method  # `exception` would add the text again
-    message = record.pop("event")
+    _advise(record)
     if structlog.is_configured():
-        getattr(structlog.get_logger(logger.name), method)(message, **record)
-    elif logger.isEnabledFor(level := getattr(logging, method.upper())):
-        fields = "".join(f" {name}={value!r}" for name, value in _drop_bodies(logger, method, record).items())
-        logger.log(level, "%s%s", message, fields)
+        if (error := _error_of(record)) is not None:
+            _describe_exception(logger, method, record)
+            if logs_details():
+                record["exc_info"] = error
+        method = "error" if method == "exception" else method  # `exception` would add the text again
+        getattr(structlog.get_logger(logger.name), method)(record.pop("event"), **record)
+    else:
+        _to_logging(logger, method, record)
     raise structlog.DropEvent
+
+
+def _share(console: _Console, logger: logging.Logger, method: str, record: _Record) -> _Record:
+    """Give a warning or an error to the application's handlers too, and end a record below the console's level."""
+    if _LEVELS[method] >= logging.WARNING:
+        _advise(record)
+        console.consoles(logger.name)
+        # Sentry has no handler that could be looked for, so this is done without any handler too.
+        _to_logging(logger, method, dict(record), **{_WRITTEN: True})
+    if _LEVELS[method] < console.lowest:
+        raise structlog.DropEvent
+    return record
+
+
+def _to_logging(logger: logging.Logger, method: str, record: _Record, **members: object) -> None:
+    if not logger.isEnabledFor(_LEVELS[method]):
+        return
+    error = _error_of(record)
+    fields = _drop_bodies(logger, method, _describe_exception(logger, method, record))
+    fields.pop("traceback", None)  # a handler writes it from the exception
+    # Sentry groups records by their template, so that has the message and no values.
+    template = str(fields.pop("event", "")).replace("%", "%%") + "".join(f" {name}=%r" for name in fields)
+    emit(logger, _LEVELS[method], template, *fields.values(), error=error, **members)
+
+
+def _unwritten(record: logging.LogRecord) -> bool:
+    return _WRITTEN not in vars(record)
+
+
+def _advise(record: _Record) -> None:
+    for name in _ADVICE:
+        if isinstance(text := record.get(name), str):
+            record[name] = as_typed(text)
 
 
 def _lost(formatter: logging.Formatter, count: int) -> str:
@@ -183,12 +303,18 @@ def _first_line(_logger: Any, _method: str, record: _Record) -> _Record:
     return record
 
 
-def _describe_exception(_logger: Any, _method: str, record: _Record) -> _Record:
-    given = record.pop("exc_info", None)
+def _error_of(record: _Record) -> BaseException | None:
+    given = record.get("exc_info")
     if given is True:
         given = sys.exc_info()
-    error = given[1] if isinstance(given, tuple) else given
-    if not isinstance(error, BaseException):
+    error: Any = given[1] if type(given) is tuple else given
+    return error if is_a(error, BaseException) else None
+
+
+def _describe_exception(_logger: Any, _method: str, record: _Record) -> _Record:
+    error = _error_of(record)
+    record.pop("exc_info", None)
+    if error is None or "traceback" in record:
         return record
     record["error"] = _classes(error)
     record["at"] = _positions(error.__traceback__)

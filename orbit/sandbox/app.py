@@ -18,7 +18,7 @@ from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.node import ADMIN_DEADLINE_S, HOME, SERVE_DEADLINE_S
 from orbit.sandbox.processes.child import end, spawn
 from orbit.sandbox.sql import run_sql
-from orbit.sdk.usercode.named import NotFound, load_named
+from orbit.sdk.usercode.named import NotFound, load_named, shadowed
 
 if TYPE_CHECKING:
     from contextlib import ExitStack
@@ -74,7 +74,9 @@ def load_app(module: str) -> App:
         raise SandboxError(f"{module} {error}") from None
     runner, on_result = (f"{module}:{name}" if name in names else None for name in ("runner", "on_result"))
     if runner is None and on_result is None:
-        raise SandboxError(f"{module} has neither a WorkerRunner `runner` nor a function `on_result`")
+        raise SandboxError(
+            shadowed(module) or f"{module} has neither a WorkerRunner `runner` nor a function `on_result`"
+        )
     if not isinstance(schema := names.get("schema"), str | None):
         raise SandboxError(f"{module}.schema must be a text with SQL statements, not a {type(schema).__name__}")
     return App(schema, runner, on_result)

@@ -71,7 +71,10 @@ def run(command: tuple[str, ...]) -> None:
     sys.exit(status)
 
 
-@main.command(epilog=examples("orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'"))
+@main.command(
+    context_settings={"ignore_unknown_options": True},  # SQL can begin with a comment, which looks like an option
+    epilog=examples("orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'"),
+)
 @click.argument("statements")
 def sql(statements: str) -> None:
     """Run SQL in the database of a running sandbox.

@@ -44,8 +44,11 @@ def run_sql(dsn: DSN, text: str, *, must_commit: bool = False) -> Iterator[list[
     Raises SandboxError at the first one that fails. It has MySQL's own message, since the data is the reader's own.
     With `must_commit`, a transaction that is left open is an error too, because its rows are lost.
     """
+    if wrong := re.search(r"[\ud800-\udfff]", text):  # Python's stand-ins for bytes that it could not decode
+        raise SandboxError(f"SQL that is not UTF-8 at character {wrong.start() + 1}; convert it to UTF-8")
     try:
         with admin_cursor(dsn) as cursor:
+            cursor.connection.decoders = {}  # values are shown as MySQL writes them, not as Python does
             cursor.execute("SET sql_mode = DEFAULT")  # our own sessions read backslashes differently
             # Only the server can tell where a statement ends. The driver has no public way to ask for this later.
             cursor.connection._execute_command(COMMAND.COM_SET_OPTION, _SEVERAL_ON)  # noqa: SLF001

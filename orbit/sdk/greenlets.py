@@ -1,44 +1,51 @@
-"""Run an event loop in a thread that gevent has turned into a greenlet."""
+"""Run event loops in a process whose threads gevent has turned into greenlets."""
 
 from __future__ import annotations
 
 import asyncio
 import importlib
-from collections.abc import Iterator
-from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
+from orbit.runtime.process.native import is_patched, original
+from orbit.sdk.errors import InvalidConfiguration
 
-@contextmanager
-def own_running_loop() -> Iterator[None]:
-    """Show a loop that runs in this context only to the current greenlet.
+
+def separate_loops() -> None:
+    """Under gevent, show a running loop only to its own greenlet from now on. Raises InvalidConfiguration.
 
     asyncio notes the running loop for the system's thread, which all greenlets share. They would all seem to be async
-    code, in which Django refuses every query, and no second loop could start. So the note is exchanged at each switch.
+    code, in which Django refuses every query, and no second loop could start.
 
     A real thread is no better: its locks and sockets would still be gevent's, which belong to one thread.
     """
+    if not is_patched("threading"):
+        return
+    if not is_patched("select"):
+        raise InvalidConfiguration(
+            "gevent has patched threads but not select, so an event loop would block them all;"
+            " call gevent.monkey.patch_all() without select=False"
+        )
+    _trace(original("_thread", "get_ident")())
+
+
+@cache
+def _trace(_thread: int) -> None:
+    """Exchange asyncio's note whenever a greenlet of this thread waits or goes on.
+
+    Only switches to and from gevent's hub count. SQLAlchemy's greenlets are part of their caller, and need its loop.
+    """
     greenlet: Any = importlib.import_module("greenlet")
-    own, earlier = greenlet.getcurrent(), greenlet.gettrace()
-    hidden: asyncio.AbstractEventLoop | None = None
+    hub, earlier = importlib.import_module("gevent").get_hub(), greenlet.gettrace()
 
-    def exchange() -> None:
-        nonlocal hidden
-        shown, hidden = hidden, asyncio._get_running_loop()  # noqa: SLF001 - exported for other event loops
-        asyncio._set_running_loop(shown)  # noqa: SLF001
-
-    def switched(event: str, greenlets: tuple[object, object]) -> None:
-        if own in greenlets:
-            exchange()
+    def switched(event: str, greenlets: tuple[Any, Any]) -> None:
+        origin, target = greenlets
+        if target is hub:
+            origin.orbit_loop = asyncio._get_running_loop()  # noqa: SLF001 - exported for other event loops
+            asyncio._set_running_loop(None)  # noqa: SLF001
+        elif origin is hub:
+            asyncio._set_running_loop(vars(target).pop("orbit_loop", None))  # noqa: SLF001
         if earlier is not None:
             earlier(event, greenlets)
 
-    exchange()
     greenlet.settrace(switched)
-    try:
-        yield
-    finally:
-        own = None
-        exchange()
-        if greenlet.gettrace() is switched:  # otherwise, a later tracer still calls this one
-            greenlet.settrace(earlier)

@@ -18,7 +18,6 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
-from contextlib import nullcontext
 from functools import wraps
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
@@ -27,7 +26,7 @@ from orbit.protocol.http.tasks import Task
 from orbit.protocol.limits import Limits
 from orbit.sdk import client as asynchronous
 from orbit.sdk import handle
-from orbit.sdk.greenlets import own_running_loop
+from orbit.sdk.greenlets import separate_loops
 
 __all__ = ["OrbitClient", "TaskHandle"]
 
@@ -40,16 +39,11 @@ class _Loop:
     """An event loop in a daemon thread, and a client that is only used there."""
 
     def __init__(self, client: _Client) -> None:
+        separate_loops()
         self.client = client
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._serve, name="orbit-client", daemon=True)
-        self._started_in = threading.get_native_id()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="orbit-client", daemon=True)
         self._thread.start()
-
-    def _serve(self) -> None:
-        # Under gevent, the new thread is only a greenlet in the thread that started it.
-        with own_running_loop() if threading.get_native_id() == self._started_in else nullcontext():
-            self._loop.run_forever()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Wait until `work` has ended in the loop. If the caller is interrupted, `work` is cancelled."""

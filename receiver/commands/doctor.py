@@ -14,7 +14,8 @@ from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.protocol.errors import ErrorCode
-from orbit.runtime.logs import configure_logging
+from orbit.runtime.advice import as_typed
+from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.examples import examples
@@ -121,14 +122,16 @@ def doctor(*, as_json: bool) -> None:
 async def _doctor(*, as_json: bool) -> bool:
     failed = False
     async for check in diagnose(os.environ):
-        write_lines(line(members(check), as_json=True) if as_json else check.text())
+        typed = Check(check.state, check.check, *(one and as_typed(one) for one in (check.detail, check.advice)))
+        write_lines(line(members(typed), as_json=True) if as_json else typed.text())
         failed |= check.state is State.FAILED
     return failed
 
 
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Check as much as the settings allow."""
-    problems = wrong(variables)
+    with importing_application():
+        problems = wrong(variables)
     for problem in problems:
         yield Check(State.FAILED, "settings", problem, advice.for_variable(problem))
     settings = None if problems else load_consume(variables)

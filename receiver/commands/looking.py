@@ -13,6 +13,7 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import word
 from receiver.commands.errors import sentence
@@ -113,4 +114,4 @@ def damage(name: str, text: str, *, is_object: bool = False) -> Members:
         reason = "it is not an object"
     except InvalidJSON as error:
         reason = f"{error.reason} at byte {error.offset} of {len(data)}"
-    return {"damage": word(f"the stored {name} is cut off or changed: {reason}; run: receiver verify")}
+    return {"damage": word(as_typed(f"the stored {name} is cut off or changed: {reason}; run: receiver verify"))}

@@ -15,6 +15,7 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.replay import READ_MAX
 from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
@@ -119,7 +120,7 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                     or {"different_members": msgspec.Raw(msgspec.json.encode(different(stored.event, text)))}
                 )
                 if body_of(stored.event, stored.sha256) is Body.CHANGED:
-                    said["detail"] = word(CHANGED)
+                    said["detail"] = word(as_typed(CHANGED))
     last = {name: said.pop(name) for name in ("key", "handler") if name in said}  # scripts count the other fields
     Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
 

@@ -13,6 +13,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_name
+from orbit.runtime.logs import importing_application
 from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
@@ -56,7 +57,8 @@ def reprocess(name: str, function: str) -> None:
     details = read_settings(wants_details)
     try:
         parse_name(name, "--run", max_length=_NAME_LENGTH)
-        loaded = load_handler(function)
+        with importing_application():
+            loaded = load_handler(function)
     except (InvalidValue, SettingsError) as error:
         fail(str(error).replace(VARIABLE, "--handler"), USAGE)
     warn_of_exposure(settings.dsn)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from contextlib import contextmanager
 from functools import partial, wraps
@@ -11,10 +10,12 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
-from orbit.runtime.logs import configure_logging, get_logger
+from orbit.runtime.advice import as_typed
+from orbit.runtime.logs import configure_logging, get_logger, importing_application
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
+from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import EXPECTED, sentence
 from receiver.settings import DSN_VARIABLE, WRONG, load_consume
 from receiver.setup.subscribe import located
@@ -39,7 +40,7 @@ log_level_option: Final = click.option(
     show_default=True,
     type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False),
     expose_value=False,
-    callback=lambda _context, _option, level: configure_logging(level.upper()),
+    callback=lambda context, _, level: configure_logging(level.upper(), prints_data=context.info_name != "consume"),
     help="The lowest level that is logged.",
 )
 
@@ -47,7 +48,8 @@ log_level_option: Final = click.option(
 def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
     """Read the settings from the environment. Ends the process with 2 if one is wrong."""
     try:
-        return read(os.environ)
+        with importing_application():
+            return read(os.environ)
     except WRONG as error:
         fail(str(error), USAGE)
 
@@ -63,8 +65,10 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
     `variable` has the DSN of the database that the work uses.
     """
     try:
+        separate_loops()
         return loop.run(work)
     except InvalidConfiguration as error:
+        work.close()
         fail(str(error), USAGE)
     except EXPECTED as error:
         fail(sentence(error, variable), FAILURE)
@@ -89,22 +93,7 @@ def with_settings(
 
 def say(text: str) -> None:
     """Print a message for the user on stderr."""
-    click.echo(_as_typed(text), err=True)
-
-
-def _as_typed(text: str) -> str:
-    """Under `manage.py receiver`, advise commands in that form. The bare `receiver` would lack Django's settings."""
-    program, context = sys.argv[0], click.get_current_context(silent=True)
-    if (
-        not program.endswith(" receiver")
-        or context is None
-        or not isinstance(group := context.find_root().command, click.Group)
-    ):
-        return text
-    typed = f"python {program}" if program.endswith(".py receiver") else program
-    return re.sub(
-        rf"(: |`|RECEIVER_NAME=\S+ )receiver(?= (?:{'|'.join(group.commands)})\b)", lambda at: at[1] + typed, text
-    )
+    click.echo(as_typed(text), err=True)
 
 
 def fail(message: str, code: int) -> NoReturn:

@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.examples import examples
@@ -97,7 +98,8 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     found, wrong, silent = await survey(settings, http)
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
-    return {"problems": silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]} | found
+    texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]
+    return {"problems": [as_typed(one) for one in texts]} | found
 
 
 async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[str, Any], list[Problem], list[str]]:
@@ -243,4 +245,4 @@ async def _missing(check: LossCheck, coverage: dict[str, Any]) -> dict[str, Any]
     except NodeTooOld as error:
         return {"missing_unknown": str(error)}
     except TimeoutError:
-        return {"missing_unknown": "too many events to compare; run: receiver replay --missing --dry-run"}
+        return {"missing_unknown": as_typed("too many events to compare; run: receiver replay --missing --dry-run")}

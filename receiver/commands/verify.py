@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit.mysql.lane import Lane
+from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
@@ -110,6 +111,6 @@ def _refused(one: Refused) -> Fault:
 
 
 def _line(scope: Scope, fault: Fault, *, as_json: bool) -> str:
-    names = ("problem", "task_id", "key", "event_id", "delivery_id", "detail")
-    said = {name: getattr(fault, name) for name in names} | scope._asdict()
+    names = ("problem", "task_id", "key", "event_id", "delivery_id")
+    said = {name: getattr(fault, name) for name in names} | {"detail": as_typed(fault.detail)} | scope._asdict()
     return line({name: word(value) for name, value in said.items() if value}, as_json=as_json)

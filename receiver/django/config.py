@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 
 from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
+from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.handler.call import VARIABLE, load_handler
@@ -53,32 +54,41 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
             if ours or Environment(variables).optional_secret(DSN_VARIABLE) is None:
                 problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
                 raise SettingsError(MODULE_VARIABLE, problem) from None
+        if ours:
+            # Whoever reads the advice may be in another shell, which lacks the variable.
+            advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
         if stores and named and not ours and not variables.get(VARIABLE):
             raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{APP}" in INSTALLED_APPS')
     if stores and _is_running() and not variables.get(VARIABLE) and not hasattr(_settings(), VARIABLE):
         raise SettingsError(VARIABLE, "is not set; name your handler in Django's settings, or set it to None there")
-    return from_running_django(variables)
+    return from_running_django(variables, needs_handler=stores)
 
 
-def from_running_django(variables: Mapping[str, str], dsn: object = None) -> dict[str, str]:
+def from_running_django(
+    variables: Mapping[str, str], dsn: object = None, *, needs_handler: bool = False
+) -> dict[str, str]:
     """Return the variables that are not set, and for which Django has settings. Raises SettingsError and InvalidDSN.
 
-    `dsn` is that of a caller who does not use the variable.
+    `dsn` is that of a caller who does not use the variable. If the caller `needs_handler`, an empty name is refused,
+    because it usually comes from a variable that was forgotten.
     """
     if not _is_running():
         return {}
+    advice.program = advice.program or "python manage.py receiver"
     settings, database = _settings(), _database()
     found = {
-        name: str(int(value) if isinstance(value, bool) else value)
+        name: _text(name, int(value) if isinstance(value, bool) else value)
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
         and not variables.get(name)
         and (value := getattr(settings, name)) is not None
     }
+    if needs_handler and VARIABLE in found and not found[VARIABLE].strip():
+        raise SettingsError(VARIABLE, "is empty; name your handler in Django's settings, or set it to None there")
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
         return found | {DSN_VARIABLE: dsn_of(database)}
-    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != database["NAME"]:
+    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != name_of(database):
         raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{alias()!r}] of Django; unset it")
     return found
 
@@ -86,24 +96,56 @@ def from_running_django(variables: Mapping[str, str], dsn: object = None) -> dic
 def dsn_of(database: Mapping[str, Any]) -> str:
     """Return the DSN for an entry of DATABASES. Raises SettingsError. No I/O."""
     options = database.get("OPTIONS", {})
-    if "read_default_file" in options:
+    if options.get("read_default_file") or options.get("option_files"):
         raise SettingsError(DSN_VARIABLE, "must be in Django's settings, because the receiver reads no option file")
     user, password, name = (
-        quote(str(options.get(option) or database.get(setting) or ""), safe="")
-        for option, setting in (("user", "USER"), ("password", "PASSWORD"), ("database", "NAME"))
+        quote(one, safe="")
+        for one in (
+            _value(database, "USER", "user"),
+            _value(database, "PASSWORD", "password", "passwd"),
+            name_of(database),
+        )
     )
-    host = options.get("unix_socket") or options.get("host") or database.get("HOST") or "localhost"
-    port = options.get("port") or database.get("PORT") or 3306
+    socket = _value(database, None, "unix_socket")
+    host = str(Path(socket).absolute()) if socket else _value(database, "HOST", "host") or "localhost"
+    port = _value(database, "PORT", "port").strip() or "3306"
+    if not port.isdecimal() and not host.startswith("/"):
+        raise SettingsError("PORT in DATABASES", "must be a number, such as 3306")
     address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     # Django does not set a zone for MySQL, so its NOW() is in that of the server.
-    zone = _ZONE.search(options.get("init_command", ""))
-    query = {"time_zone": zone[1] if zone else SERVER_ZONE} | {one: options[one] for one in _TLS if options.get(one)}
+    zone = _ZONE.search(_value(database, None, "init_command"))
+    query = {"time_zone": zone[1] if zone else SERVER_ZONE}
+    query |= {one: _value(database, None, one) for one in _TLS if options.get(one)}
     if ssl := options.get("ssl"):
-        files = {f"ssl_{one}": ssl[one] for one in ("ca", "cert", "key") if isinstance(ssl, dict) and ssl.get(one)}
+        given = ssl if isinstance(ssl, dict) else {}
+        files = {f"ssl_{one}": _text("ssl in DATABASES", given[one]) for one in ("ca", "cert", "key") if given.get(one)}
         query = files | query
         if not query.keys() & {"ssl_mode", "ssl_verify_cert", "ssl_verify_identity"}:
             query["ssl_mode"] = "VERIFY_CA" if "ssl_ca" in query else "REQUIRED"
     return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
+
+
+def name_of(database: Mapping[str, Any]) -> str:
+    """Return the name of the database to which an entry of DATABASES connects. Raises SettingsError. No I/O."""
+    return _value(database, "NAME", "database", "db")
+
+
+def _value(database: Mapping[str, Any], setting: str | None, option: str, older: str | None = None) -> str:
+    """Return what Django's driver gets for a setting, which an entry of OPTIONS replaces, also under an older name."""
+    options = database.get("OPTIONS", {})
+    value, old = options.get(option) or database.get(setting or ""), options.get(older)
+    # If both names have a value, mysqlclient takes the older one, and PyMySQL the newer one.
+    if old and (not value or getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"):
+        value = old
+    return _text(f"{setting or option} in DATABASES", value or "")
+
+
+def _text(name: str, value: object) -> str:
+    """Return the text of a setting, which can also be bytes, a path, a number or a lazy string."""
+    try:
+        return (value if isinstance(value, bytes) else str(value).encode()).decode()
+    except UnicodeError:
+        raise SettingsError(name, "must be a text, or bytes in UTF-8") from None
 
 
 def is_test_database(database: Mapping[str, Any]) -> bool:

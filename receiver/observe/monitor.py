@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import BUDGET_SPENT, DatabaseError
 from orbit.runtime import metrics
+from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.inbox.outcome import Outcome
@@ -100,9 +101,9 @@ class Monitor:
         failure = self.tally.handler_failure
         outage = f"{STOPPED}{self.health.reason or TESTED}" if self.health.outage else None
         return {
-            "database": database,
+            "database": database and as_typed(database),
             "orbit": None if self.consumer.connected else "not connected",
-            "outage": outage,
+            "outage": outage and as_typed(outage),
             "handler": None if failure is None else f"your handler fails: {failure}",
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
         }

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pymysql
 import pytest
-import structlog
 
 from tests.support.jitter import UnevenSelector
+from tests.support.logs import forget_logging
 from tests.support.timeouts import RecordingLoop
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def _nothing_left_open() -> Iterator[None]:
 def _logs_unconfigured() -> Iterator[None]:
     """After `capture_logs`, structlog counts as configured, and the nodes of later files would log to stdout."""
     yield
-    structlog.reset_defaults()
+    forget_logging()
 
 
 @pytest.fixture(scope="session", autouse=True)

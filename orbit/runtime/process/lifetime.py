@@ -15,11 +15,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Any, Final, NoReturn, TypeAlias
 
 from orbit.runtime.output import OutputFailed, guard_stdout
+from orbit.runtime.process.native import Empty, SimpleQueue, is_patched, original, start_thread
 from orbit.runtime.process.streams import LAST_LINES_S, background_stderr, drain_stderr, occupy_closed
 
 FAILURE: Final = 1
@@ -154,7 +154,9 @@ def is_finishing() -> bool:
     frame = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001 - the documented way
     while frame is not None and frame.f_back is not None:
         frame = frame.f_back
-    return frame is None or frame.f_globals.get("__name__") == threading.__name__
+    if frame is None:
+        return not is_patched("threading")  # a greenlet is not among the frames
+    return frame.f_globals.get("__name__") == threading.__name__
 
 
 def _ignore_signals() -> None:
@@ -173,23 +175,27 @@ def overheard_signals(note: Callable[[int], None]) -> Iterator[None]:
     os.set_blocking(writing, False)
     passed_on = signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
 
-    def listen() -> None:
-        while numbers := os.read(reading, 64):
-            for number in numbers:
-                if number in SIGNALS:
-                    note(number)
-            if passed_on != -1:
-                with suppress(OSError):
-                    os.write(passed_on, numbers)
+    ended: SimpleQueue[None] = SimpleQueue()
 
-    listening = threading.Thread(target=listen, name="signals", daemon=True)
-    listening.start()
+    def listen() -> None:
+        try:
+            while numbers := os.read(reading, 64):
+                for number in numbers:
+                    if number in SIGNALS:
+                        note(number)
+                if passed_on != -1:
+                    with suppress(OSError):
+                        os.write(passed_on, numbers)
+        finally:
+            ended.put(None)
+
+    start_thread(listen)
     try:
         yield
     finally:
         signal.set_wakeup_fd(passed_on, warn_on_full_buffer=False)
-        os.close(writing)
-        listening.join()
+        original("os", "close")(writing)  # gevent can put the closing off
+        ended.get()
         os.close(reading)
 
 
@@ -204,7 +210,7 @@ class TimeLimit:
     def __init__(self, last: Callable[[], int | None]) -> None:
         self._last = last
         self._ends: SimpleQueue[float] = SimpleQueue()
-        threading.Thread(target=self._watch, name="time-limit", daemon=True).start()
+        start_thread(self._watch)
 
     def within(self, seconds: float) -> None:
         """End the process in `seconds`, or earlier if this was already asked for. Safe in a signal handler."""
@@ -224,7 +230,7 @@ class TimeLimit:
     def _code(self) -> int | None:
         codes: SimpleQueue[int | None] = SimpleQueue()
         # Writing the last line can hang too.
-        threading.Thread(target=lambda: codes.put(self._last()), daemon=True).start()
+        start_thread(lambda: codes.put(self._last()))
         try:
             return codes.get(timeout=LAST_LINES_S)
         except Empty:

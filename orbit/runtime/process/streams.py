@@ -10,10 +10,11 @@ import io
 import os
 import select
 import sys
-import threading
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
+from contextlib import suppress
 from typing import Any, Final
+
+from orbit.runtime.process.native import Empty, SimpleQueue, start_thread
 
 LINES: Final = 10_000
 """So many pieces of text wait for a slow reader of stderr. More are dropped and counted."""
@@ -83,15 +84,16 @@ class Background(io.RawIOBase):
     def drain(self, within_s: float) -> None:
         """Wait until everything is written, but at most `within_s` seconds."""
         if not self._direct:
-            written = threading.Event()
+            written: SimpleQueue[None] = SimpleQueue()
             self._waiting.put(written)
-            written.wait(within_s)
+            with suppress(Empty):
+                written.get(timeout=within_s)
 
     def _start(self) -> None:
         # SimpleQueue is safe in signal handlers, unlike a lock or a Queue.
-        self._waiting: SimpleQueue[bytes | threading.Event] = SimpleQueue()
+        self._waiting: SimpleQueue[bytes | SimpleQueue[None]] = SimpleQueue()
         self._dropped: SimpleQueue[None] = SimpleQueue()
-        threading.Thread(target=self._run, name="stderr", daemon=True).start()
+        start_thread(self._run)
 
     def _forked(self) -> None:
         self._direct = True
@@ -107,9 +109,9 @@ class Background(io.RawIOBase):
                     self._dropped.get()
                 self._write(f"{self.lost(dropped)}\n".encode())
             if reached is not None:
-                reached.set()
+                reached.put(None)
 
-    def _next(self) -> tuple[bytes, threading.Event | None]:
+    def _next(self) -> tuple[bytes, SimpleQueue[None] | None]:
         """Wait for text. Return everything that waits, up to a limit or a waiting `drain`."""
         pieces: list[bytes] = []
         size = 0

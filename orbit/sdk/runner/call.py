@@ -12,6 +12,7 @@ from typing import Any, Final
 from orbit.protocol.json.strict import Value
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
+from orbit.runtime.records import emit
 from orbit.sdk.runner.handlers import (
     InvalidPayload,
     RegisteredHandler,
@@ -154,15 +155,18 @@ class Call:
         if isinstance(word, Broke) and word.exception is not None:
             (first, *others) = members(error)
             trace = details(error).get("traceback")
-            _log.warning(
-                "handler %s: attempt %s raised %s at %s%s%s",
+            emit(
+                _log,
+                logging.WARNING,
+                "handler %s: attempt %s raised %s at %s%s",
                 self._handler,
                 self._context.attempt_id,
                 word.exception,
                 line_of(error),
                 NO_CODE if is_a(first, WorkerFailure, WorkerCancelled) and not others else "",
+                error=error,
                 # Indented, so that no line of a message looks like a record of the log.
-                "" if trace is None else f"\n{trace}".replace("\n", "\n    "),
+                exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
             )
         elif isinstance(word, Broke) and word.code is not Code.HANDLER_CANCELLED:
             self._log_refusal(word)  # of the details of a failure

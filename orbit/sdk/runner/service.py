@@ -28,9 +28,11 @@ from orbit.runtime.output import OutputFailed, write_lines
 from orbit.runtime.process.lifetime import is_finishing, keep_exit_code
 from orbit.runtime.process.loop import run
 from orbit.runtime.process.streams import background_stderr, occupy_closed
+from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError
+from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.attempts import Attempts
 from orbit.sdk.runner.counts import RunnerCounts
 from orbit.sdk.runner.handlers import AnyHandler, RegisteredHandler, register
@@ -170,6 +172,8 @@ class WorkerRunner:
         if not self._handlers:
             raise InvalidConfiguration("register a handler before you start the runner")
         wants_details()
+        separate_loops()
+        enable_loggers()
         limits = self._limits or client.limits
         registration = new_worker_registration(
             client.credentials.queue_id,
@@ -244,6 +248,7 @@ class WorkerRunner:
             return code if is_finishing() else None
 
         try:
+            separate_loops()
             code = run(self._main(os.environ if variables is None else variables, drain_s, late))
         except InvalidConfiguration as error:
             print(error, file=sys.stderr)  # noqa: T201 - a program's own output

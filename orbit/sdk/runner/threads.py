@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import queue
 import threading
 from collections.abc import Callable
-from queue import SimpleQueue
 from typing import Final
 
 from orbit.sdk.usercode.exceptions import class_name
@@ -32,7 +32,8 @@ class Threads:
     def __init__(self, most: int, changed: Callable[[], None] = lambda: None) -> None:
         self._most = most
         self._changed = changed
-        self._work: SimpleQueue[tuple[Callable[[], None], Callable[[], None]] | None] = SimpleQueue()
+        # The class is looked up now, because gevent may replace it after the import of this module.
+        self._work: queue.SimpleQueue[tuple[Callable[[], None], Callable[[], None]] | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
         self._busy = 0
         self._lock = threading.Lock()

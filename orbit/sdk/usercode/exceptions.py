@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import traceback
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
-from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, members
+from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, members, traceback_of
+from orbit.runtime.records import DETAILS_VARIABLE, logs_details
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 
 __all__ = ["CLASS_NAME_MAX", "class_name", "details", "is_a", "line_of", "logs_details", "members", "wants_details"]
 
-DETAILS_VARIABLE: Final = "ORBIT_LOG_TRACEBACKS"
 MESSAGE_MAX: Final = 2_000
 TRACEBACK_MAX: Final = 16_000
 """How many characters `details` keeps."""
@@ -30,16 +30,8 @@ def wants_details(variables: Mapping[str, str] = os.environ) -> bool:
     return value in {"1", "true"}
 
 
-def logs_details() -> bool:
-    """Whether `details` gives the text of exceptions now. This never raises."""
-    try:
-        return wants_details()
-    except InvalidConfiguration:  # changed since the start
-        return False
-
-
-def details(error: BaseException) -> dict[str, str]:
-    """Return the log fields `error_message` and `traceback`, or none unless the process has ORBIT_LOG_TRACEBACKS=1.
+def details(error: BaseException) -> dict[str, Any]:
+    """Return the log fields `error_message`, `traceback` and `exc_info`, or none without ORBIT_LOG_TRACEBACKS=1.
 
     This never raises. The traceback has no local variables, and its line ends are its only control characters.
     """
@@ -47,12 +39,13 @@ def details(error: BaseException) -> dict[str, str]:
         return {}
     message = _written(lambda: str(error), "<the exception cannot be turned into text>")
     trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(
-        lambda: "".join(traceback.format_tb(vars(BaseException)["__traceback__"].__get__(error))) + class_name(error),
+        lambda: "".join(traceback.format_tb(traceback_of(error))) + class_name(error),
         class_name(error),
     )
     # Each line has its own limit, so that a long message does not push the frames out.
     lines = (_printable(line) for line in trace.rstrip("\n").split("\n"))
-    return {"error_message": _printable(message), "traceback": _shorten("\n".join(lines), TRACEBACK_MAX)}
+    trace = _shorten("\n".join(lines), TRACEBACK_MAX)
+    return {"error_message": _printable(message), "traceback": trace, "exc_info": error}
 
 
 def _written(write: Callable[[], str], otherwise: str) -> str:

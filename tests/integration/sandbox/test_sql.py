@@ -45,3 +45,17 @@ def test_another_database_than_a_sandboxs_is_refused(dsn, command):
         True,
         False,
     )
+
+
+def test_sql_can_begin_with_a_comment(receiver_dsns):
+    assert ran(receiver_dsns.admin.render(), "sql", "-- orders\nSELECT 1 = 1 AS n").output == "n\n1\n"
+
+
+def test_values_are_shown_as_mysql_writes_them(receiver_dsns):
+    done = ran(receiver_dsns.admin.render(), "sql", "SELECT TIME'-01:00' a, TIME'25:00' b, 0.00000001 c, 1e0 d")
+    assert done.output == "a\tb\tc\td\n-01:00:00\t25:00:00\t0.00000001\t1\n"
+
+
+def test_a_byte_that_is_not_utf_8_is_named(receiver_dsns):
+    done = ran(receiver_dsns.admin.render(), "sql", "SELECT 'caf\udce9'")
+    assert (done.exit_code, "not UTF-8 at character 12" in done.stderr) == (1, True)

@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from itertools import count
 from unittest.mock import patch
 
-import structlog
 from click.testing import CliRunner
 
 from orbit.mysql.pool import LanePool
@@ -22,6 +21,7 @@ from orbit.sdk.sync import OrbitClient
 from orbit.server.services.retention import Retention
 from receiver import BindingRefused, Receiver
 from receiver.cli import main
+from tests.support.logs import forget_logging
 
 TABLE = "CREATE TABLE results (number SERIAL, name VARCHAR(64) NOT NULL)"
 PLATFORM = ("tasks", "events", "deliveries", "operations", "subscriptions", "queue_removals", "removed_deliveries")
@@ -86,9 +86,9 @@ class Scene:
 
     def run(self, *words):
         """Run a command of `receiver` in this process. A single word is split."""
-        with patch.dict(os.environ, self.variables), patch("logging.basicConfig"):
+        with patch.dict(os.environ, self.variables):
             answer = CliRunner().invoke(main, words[0].split() if len(words) == 1 else words, catch_exceptions=False)
-        structlog.reset_defaults()
+        forget_logging()
         assert "unexpected" not in answer.stderr, answer.stderr
         return answer
 

@@ -9,21 +9,18 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-import structlog
 
 from orbit.runtime.logs import configure_logging, get_logger
+from tests.support.logs import forget_logging
 
 
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:
     """Give the process back the logging that pytest had set up."""
-    root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
+    level = logging.root.level
     yield
-    logging.captureWarnings(False)
-    structlog.reset_defaults()
-    root.handlers[:] = handlers
-    root.setLevel(level)
+    forget_logging()
+    logging.root.setLevel(level)
 
 
 def written(stream: io.StringIO) -> list[dict[str, Any]]:
@@ -106,7 +103,8 @@ def test_an_exception_is_logged_as_classes_and_positions_without_texts() -> None
     assert record["at"].endswith(":test_an_exception_is_logged_as_classes_and_positions_without_texts")
 
 
-def test_a_library_record_takes_the_same_way() -> None:
+def test_a_library_record_takes_the_same_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging.root, "handlers", [])  # those of pytest would count as the application's
     stream = io.StringIO()
     configure_logging(stream=stream)
     try:

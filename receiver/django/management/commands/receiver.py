@@ -1,6 +1,7 @@
 """`manage.py receiver`: the command `receiver`, on the database of Django's settings."""
 
 import os
+import shlex
 import sys
 from argparse import ArgumentParser
 from typing import NoReturn
@@ -8,6 +9,7 @@ from typing import NoReturn
 from django.core.management import BaseCommand, CommandError
 
 from orbit import launch
+from orbit.runtime import advice
 from receiver.settings import DSN_VARIABLE
 
 
@@ -21,7 +23,10 @@ class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
         used = ArgumentParser(add_help=False, allow_abbrev=False)
         used.add_argument("--settings")
         used.add_argument("--pythonpath")
-        sys.argv = [f"{argv[0]} receiver", *used.parse_known_args(argv[2:])[1]]
+        options, rest = used.parse_known_args(argv[2:])
+        given = [f"--{name}={value}" for name, value in vars(options).items() if value]
+        advice.program = shlex.join([*_program(argv[0]), "receiver", *given])
+        sys.argv = [f"{argv[0]} receiver", *rest]
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE"):
             os.environ.pop(name, None)
         launch.receiver()
@@ -33,3 +38,10 @@ class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
     def create_parser(self, *_: object, **__: object) -> NoReturn:
         """Refuse `call_command`, because the command takes over the signals and ends the process."""
         raise CommandError("run `manage.py receiver --help`; inside a program, use receiver.Receiver")
+
+
+def _program(path: str) -> list[str]:
+    """Return the words that start this program again, from its `sys.argv[0]`."""
+    if path.endswith("__main__.py") and (spec := sys.modules["__main__"].__spec__) is not None and spec.parent:
+        return ["python", "-m", spec.parent]
+    return ["python", path] if path.endswith(".py") else [path]

@@ -94,7 +94,8 @@ def test_details_are_opt_in_bounded_and_printable(monkeypatch: pytest.MonkeyPatc
             monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", off)
             assert details(error) == {}
         monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")
-        message, trace = details(error).values()
+        message, trace, itself = details(error).values()
+        assert itself is error
         assert "in raise_it" in trace
         assert len(message) <= MESSAGE_MAX
         assert len(trace) <= TRACEBACK_MAX
