@@ -80,14 +80,11 @@ class _Console(logging.StreamHandler[TextIO]):
     def consoles(self, name: str) -> list[logging.Handler]:
         """Return the application's handlers that print a logger's records. From now on they skip what is written."""
         found = []
-        logger: logging.Logger | None = logging.getLogger(name)
-        while logger is not None:
-            for one in logger.handlers:
-                with suppress(AttributeError, OSError, ValueError):  # it has no stream, or that has no descriptor
-                    if one is not self and cast("Any", one).stream.fileno() in self._descriptors:
-                        one.addFilter(_unwritten)
-                        found.append(one)
-            logger = logger.parent
+        for one in _handlers(name):
+            with suppress(AttributeError, OSError, ValueError):  # it has no stream, or that has no descriptor
+                if cast("Any", one).stream.fileno() in self._descriptors:
+                    one.addFilter(_unwritten)
+                    found.append(one)
         return found
 
 
@@ -175,16 +172,22 @@ def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, st
     In JSON, structlog only makes their common part. A whole line would cost more than storing an event.
     """
     steps, logger = [] if _console is None else _console.steps, logging.getLogger(name)
-    if _as_json not in steps or _LEVELS[level] >= logging.WARNING or any(map(_denied, rows[0])):
+    if _as_json not in steps or _is_shared(name, level) or any(map(_denied, rows[0])):
         one = getattr(get_logger(name), level)
         for row in rows:
             one(message, **row)
         return
-    record = {"event": message}
+    record, warns = {"event": message}, _LEVELS[level] >= logging.WARNING
     with suppress(structlog.DropEvent):
         for step in steps[:-2]:
             record = step(logger, level, record)
-        steps[-1](logger, level, "\n".join([_as_json(logger, level, {**record, **row}) for row in rows]))
+        steps[-1](
+            logger,
+            level,
+            "\n".join(
+                [_as_json(logger, level, _advise({**record, **row}) if warns else {**record, **row}) for row in rows]
+            ),
+        )
 
 
 class _Logger:
@@ -219,12 +222,27 @@ def _share(console: _Console, logger: logging.Logger, method: str, record: _Reco
     """Give a warning or an error to the application's handlers too, and end a record below the console's level."""
     if _LEVELS[method] >= logging.WARNING:
         _advise(record)
+    if _is_shared(logger.name, method):
         console.consoles(logger.name)
-        # Sentry has no handler that could be looked for, so this is done without any handler too.
         _to_logging(logger, method, dict(record), **{_WRITTEN: True})
     if _LEVELS[method] < console.lowest:
         raise structlog.DropEvent
     return record
+
+
+def _is_shared(name: str, method: str) -> bool:
+    """Whether the application gets such a record too. Sentry has no handler, because it patches `logging` itself."""
+    return _LEVELS[method] >= logging.WARNING and ("sentry_sdk" in sys.modules or bool(_handlers(name)))
+
+
+def _handlers(name: str) -> list[logging.Handler]:
+    """Return the application's handlers of a logger and of those above it."""
+    found: list[logging.Handler] = []
+    logger: logging.Logger | None = logging.getLogger(name)
+    while logger is not None:
+        found += [one for one in logger.handlers if one is not _console]
+        logger = logger.parent
+    return found
 
 
 def _to_logging(logger: logging.Logger, method: str, record: _Record, **members: object) -> None:
@@ -242,10 +260,11 @@ def _unwritten(record: logging.LogRecord) -> bool:
     return _WRITTEN not in vars(record)
 
 
-def _advise(record: _Record) -> None:
+def _advise(record: _Record) -> _Record:
     for name in _ADVICE:
         if isinstance(text := record.get(name), str):
             record[name] = as_typed(text)
+    return record
 
 
 def _lost(formatter: logging.Formatter, count: int) -> str:

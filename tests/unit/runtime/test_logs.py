@@ -124,3 +124,26 @@ def test_levels_below_the_chosen_one_and_request_lines_of_libraries_are_left_out
     get_logger("x").debug("detail")
     logging.getLogger("httpx").info("HTTP Request: GET http://127.0.0.1/")
     assert stream.getvalue() == ""
+
+
+@pytest.mark.parametrize("tracebacks", ["0", "1"])
+def test_a_program_with_a_receiver_gets_the_exception_only_on_request(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tracebacks: str
+) -> None:
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", tracebacks)
+    error = ValueError("hidden-value")
+    get_logger("receiver.x").error("failed", exc_info=error)
+    (record,) = caplog.records
+    assert record.exc_info == ((ValueError, error, None) if tracebacks == "1" else None)
+    assert ("hidden-value" in caplog.text) == (tracebacks == "1")
+
+
+def test_the_applications_handler_on_stdout_keeps_our_warnings_out_of_the_data(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with open(1, "w", closefd=False) as stdout:
+        monkeypatch.setattr(logging.root, "handlers", [logging.StreamHandler(stdout)])
+        configure_logging(stream=io.StringIO())
+        get_logger("receiver.x").warning("ours")
+        logging.getLogger("shop").warning("theirs")
+    assert capfd.readouterr().out == "theirs\n"
