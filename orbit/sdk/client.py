@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
 from typing import Self
@@ -49,7 +49,7 @@ from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
 from orbit.sdk.schedules import ScheduleMethods
 from orbit.sdk.session.channel import Channel
-from orbit.sdk.submission import task_of
+from orbit.sdk.submission import seconds, task_of
 from orbit.sdk.worker.connection import WorkerConnection, WorkerRegistration
 
 _task = partial(path_of, "task")
@@ -153,11 +153,11 @@ class OrbitClient(ScheduleMethods):
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float = 3_600,
-        attempt_timeout_s: float = 300,
-        delay_s: float = 0,
+        timeout_s: float | timedelta = 3_600,
+        attempt_timeout_s: float | timedelta = 300,
+        delay_s: float | timedelta = 0,
         not_before: datetime | None = None,
-        patience_s: float = 30,
+        patience_s: float | timedelta = 30,
     ) -> TaskHandle:
         """Submit a task to the credentials' queue. Return a handle to wait for its result.
 
@@ -167,7 +167,8 @@ class OrbitClient(ScheduleMethods):
         platform retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
 
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
-        `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then.
+        `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then. Each
+        duration is a number of seconds or a timedelta.
 
         If the platform does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
@@ -177,6 +178,7 @@ class OrbitClient(ScheduleMethods):
             self.credentials.queue_id,
             handler,
             payload,
+            limits=self.limits,
             labels=labels,
             version=version,
             payload_version=payload_version,
@@ -191,7 +193,7 @@ class OrbitClient(ScheduleMethods):
         )
         self._tasks.warn_of_single_attempt(task)
         with tracing.submission(task.queue_id, handler):
-            accepted = await patiently(lambda: self._tasks.submit(name, task), patience_s)
+            accepted = await patiently(lambda: self._tasks.submit(name, task), seconds(patience_s, "patience_s"))
         return self._handle(accepted.task.task_id, accepted.created)
 
     def task(self, task_id: str) -> TaskHandle:

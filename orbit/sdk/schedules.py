@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final, Literal, Self, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -28,13 +28,14 @@ from orbit.protocol.http.schedules import (
 from orbit.protocol.http.tasks import DAY_MS, Name, TaskAccepted
 from orbit.protocol.json.members import read_word
 from orbit.protocol.json.values import parse_time
+from orbit.protocol.limits import Limits
 from orbit.sdk.errors import HTTPError, InvalidRequest, OrbitError
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.paths import query_of
 from orbit.sdk.http.tasks import TaskCalls
 from orbit.sdk.http.transport import HTTP
 from orbit.sdk.http.waiting import patiently
-from orbit.sdk.submission import milliseconds, task_of
+from orbit.sdk.submission import milliseconds, seconds, task_of, whole
 
 T = TypeVar("T")
 
@@ -64,6 +65,7 @@ class Occurrence:
 class ScheduleMethods:
     """A part of OrbitClient. All methods need `schedules:manage`, and raise OrbitError if the platform is too old."""
 
+    limits: Limits
     _access: Access
     _http: HTTP
     _tasks: TaskCalls
@@ -76,7 +78,7 @@ class ScheduleMethods:
         *,
         cron: str | None = None,
         zone: str | ZoneInfo | None = None,
-        every_s: float | None = None,
+        every_s: float | timedelta | None = None,
         catch_up: CatchUp | str = CatchUp.LATEST,
         catch_up_limit: int = 100,
         overlap: Overlap | str = Overlap.SKIP,
@@ -87,10 +89,10 @@ class ScheduleMethods:
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float = 3_600,
-        attempt_timeout_s: float = 300,
-        delay_s: float = 0,
-        patience_s: float = 30,
+        timeout_s: float | timedelta = 3_600,
+        attempt_timeout_s: float | timedelta = 300,
+        delay_s: float | timedelta = 0,
+        patience_s: float | timedelta = 30,
     ) -> Schedule:
         """Have the platform submit a task at the times of `cron` in `zone` (by default UTC), or each `every_s` seconds.
 
@@ -108,6 +110,7 @@ class ScheduleMethods:
             self._access.credentials.queue_id,
             handler,
             payload,
+            limits=self.limits,
             labels=labels,
             version=version,
             payload_version=payload_version,
@@ -126,10 +129,10 @@ class ScheduleMethods:
             zone=UNSET if zone is None else str(zone),
             every_ms=UNSET if every_s is None else milliseconds(every_s, "every_s", 1_000, 366 * DAY_MS),
             catch_up=catch_up,
-            catch_up_limit=catch_up_limit,
+            catch_up_limit=whole(catch_up_limit, "catch_up_limit"),
             overlap=overlap,
         )
-        declared = await patiently(lambda: self.declare_schedule(name, definition), patience_s)
+        declared = await patiently(lambda: self.declare_schedule(name, definition), seconds(patience_s, "patience_s"))
         if warning := zone_warning(declared.zone):
             _log.warning("schedule %s: %s", name, warning)
         return declared

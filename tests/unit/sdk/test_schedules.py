@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import httpx
@@ -46,7 +46,7 @@ async def test_an_old_node_is_not_taken_for_a_missing_schedule(message: str, sai
     [
         {"delay_s": -1},
         {"delay_s": float("nan")},
-        {"delay_s": timedelta(days=1)},
+        {"delay_s": "60"},
         {"not_before": PLANNED.replace(tzinfo=None)},
         {"not_before": PLANNED, "delay_s": 1},
     ],

@@ -1,0 +1,85 @@
+"""The forms in which `submit` and `schedule` take their options."""
+
+import json
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from functools import partial
+
+import httpx
+import pytest
+
+from orbit.protocol.json.values import Secret
+from orbit.sdk import Credentials, HTTPError, InvalidRequest, OrbitClient, sync
+from tests.unit.sdk.test_client import QUEUE
+
+MINUTE = timedelta(minutes=1)
+
+
+class Three:
+    """An integer like those of numpy."""
+
+    def __index__(self):
+        return 3
+
+
+@pytest.fixture(params=["submit", "schedule"])
+def sent(request):
+    """Returns the task that a call with some options sends."""
+    bodies = []
+
+    def refuse(asked):
+        bodies.append(json.loads(asked.content))
+        return httpx.Response(403, json={"code": "PERMISSION_DENIED", "message": "no", "request_id": QUEUE})
+
+    def call(payload=0, **options):
+        submits = request.param == "submit" or "not_before" in options
+        method = client.submit if submits else partial(client.schedule, "nightly", every_s=MINUTE)
+        with pytest.raises(HTTPError):
+            method("charge", payload, **options)
+        assert bodies[-1].get("every_ms", 60_000) == 60_000
+        return bodies[-1].get("task", bodies[-1])
+
+    credentials = Credentials(queue_id=QUEUE, token=Secret("token-of-sixteen-characters"))
+    with sync.OrbitClient(
+        lambda: OrbitClient("http://127.0.0.1", credentials, transport=httpx.MockTransport(refuse))
+    ) as client:
+        yield call
+
+
+@pytest.mark.parametrize(
+    ("values", "safety"),
+    [((True, 1, "True", "1", "yes"), "IDEMPOTENT"), ((False, 0, None, "", "False", "0", "no"), "RECONCILE_ONLY")],
+)
+def test_idempotent_counts_by_its_meaning(sent, values, safety):
+    assert {sent(idempotent=value)["recovery_safety"] for value in values} == {safety}
+
+
+@pytest.mark.parametrize("value", [60, 60.0, Decimal(60), MINUTE])
+def test_a_duration_is_a_number_or_a_timedelta(sent, value):
+    task = sent(timeout_s=value, attempt_timeout_s=value, delay_s=value, patience_s=value)
+    assert {task["task_timeout_ms"], task["retry"]["attempt_timeout_ms"], task["delay_ms"]} == {60_000}
+
+
+def test_patience_can_be_endless_and_integers_can_be_of_other_classes(sent):
+    task = sent(patience_s=float("inf"), priority=Three(), max_attempts=Three())
+    assert (task["priority"], task["retry"]["max_attempts"]) == (3, 3)
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "advice"),
+    [
+        ("idempotent", ["maybe", [False], print], "True or False"),
+        ("timeout_s", ["60", None, float("nan"), float("inf"), 10**400], "number of seconds"),
+        ("attempt_timeout_s", ["60", float("inf"), 1e308], "number of seconds"),
+        ("delay_s", ["60", -MINUTE, float("inf")], "number of seconds"),
+        ("patience_s", ["60", None, float("nan")], "number of seconds"),
+        ("max_attempts", ["3", 2.5, True, None], "an int"),
+        ("priority", ["9"], "an int"),
+        ("not_before", [datetime.max.replace(tzinfo=timezone(-MINUTE))], "years"),
+        ("payload", [[{}] * 200_000], "not exceed"),
+    ],
+)
+def test_any_other_form_is_refused_with_the_one_that_works(sent, name, values, advice):
+    for value in values:
+        with pytest.raises(InvalidRequest, match=f"{name}: .*{advice}"):
+            sent(**{name: value})
