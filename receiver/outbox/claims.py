@@ -1,7 +1,10 @@
 """The relay's transactions. A claim moves the due time of some rows and commits, so no lock lasts while Orbit is asked.
 
-Nothing here waits for a lock of the application, and nothing remembers a position: a row that commits late is as due
-as any other. If a claim or its outcome is lost, the rows become due again, and Orbit recognises their keys.
+A claim skips locked rows, and remembers no position: a row that commits late is as due as any other. If a claim or its
+outcome is lost, the rows become due again, and Orbit recognises their keys.
+
+A new due time or state moves the row in the index `by_state`, so it must wait if the application has locked that gap.
+A claim `InPlace` changes no indexed column, and so never waits for a gap.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -12,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.inbox.access import sql
-from receiver.outbox.outcome import State
+from receiver.outbox.outcome import HELD, State
 from receiver.outbox.request import NO_QUEUE, valid_time
 
 if TYPE_CHECKING:
@@ -32,7 +35,7 @@ _DUE: Final = (
     "FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = 'waiting' AND queue_id = {} AND due_at <= UTC_TIMESTAMP(6)"
     # No statement could name a key with half of a surrogate pair, so its row stays waiting.
-    " AND COALESCE(chosen_queue_id, $own) = $own AND HEX(operation_key) NOT REGEXP '^(..)*ED[AB]' ORDER BY due_at"
+    " AND COALESCE(chosen_queue_id, $own) = $own AND HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
 )
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 _BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
@@ -41,18 +44,19 @@ _NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
 
 FIRST_DUE: Final = sql(
-    f"""SELECT (SELECT due_at {_DUE.format("$own")} LIMIT 1), (SELECT due_at {_DUE.format("''")} LIMIT 1)"""
+    "SELECT " + ", ".join(f"(SELECT due_at {_DUE.format(queue)} ORDER BY due_at LIMIT 1)" for queue in ("$own", "''"))
 )
 LOCK_DUE: Final = sql(
     f"SELECT {_NAMES}, IF(LENGTH(request) <= {_SMALL_BYTES}, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
-    " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL"
-    f" {_DUE.format('$queue_id')} LIMIT $most FOR UPDATE SKIP LOCKED"
+    " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
+    f" CAST(due_at AS BINARY) {_DUE.format('$queue_id')} AND ($repeat OR reason IS NULL)"
+    " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
+    " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
 REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM {_BY_KEY} {_THESE}")
-POSTPONE: Final = sql(
-    f"UPDATE {_BY_KEY} SET due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND,"
-    f" chosen_queue_id = COALESCE(chosen_queue_id, $chosen) {_THESE}"
-)
+_CHOOSE: Final = f"UPDATE {_BY_KEY} SET chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
+POSTPONE: Final = sql(f"{_CHOOSE}, due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {_THESE}")
+MARK_HELD: Final = sql(f"{_CHOOSE}, reason = '{HELD}' {_THESE}")
 LOCK_THESE: Final = sql(f"SELECT {_NAMES}, state FROM {_BY_KEY} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_SUBMITTED: Final = sql(
     f"UPDATE {_BY_KEY} SET state = 'submitted', task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL,"
@@ -71,6 +75,15 @@ class Claimed(NamedTuple):
     trace: bytes | None
     old_since: datetime | None
     has_chosen_queue: bool
+    due_at: bytes
+
+
+class InPlace(NamedTuple):
+    """Asks for a claim that leaves its rows due: those behind `at` and `key`, and with `repeat` also tried ones."""
+
+    repeat: bool = True
+    at: str | None = None
+    key: str = ""
 
 
 async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
@@ -80,14 +93,17 @@ async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
     return [name for _, name in sorted(due)]
 
 
-async def claim(transaction: Transaction, queue_id: str, most: int, *, own: str, choose: bool) -> list[Claimed]:
+async def claim(
+    transaction: Transaction, queue_id: str, most: int, *, own: str, choose: bool, place: InPlace | None = None
+) -> list[Claimed]:
     """Claim the rows that have been due longest, as many as fit into one request.
 
     `own` is the relay's queue. With `choose`, the rows note it before they are sent, so that no other gets them later.
     """
     rows: list[Claimed] = []
     size = 0
-    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, {"queue_id": queue_id, "own": own, "most": most})):
+    wanted = {"queue_id": queue_id, "own": own, "most": most, **(place or InPlace())._asdict()}
+    for row in map(Claimed._make, await transaction.fetch(LOCK_DUE, wanted)):
         if (size := size + row.size) > BATCH_BYTES and rows:
             break
         rows.append(row._replace(old_since=row.old_since and valid_time(row.old_since)))
@@ -96,7 +112,8 @@ async def claim(transaction: Transaction, queue_id: str, most: int, *, own: str,
         rows = [row._replace(request=texts.get(row.key, row.request)) for row in rows]
     if rows:
         await transaction.execute(
-            POSTPONE, {"queue_id": queue_id, "keys": [one.key for one in rows], "chosen": own if choose else None}
+            MARK_HELD if place else POSTPONE,
+            {"queue_id": queue_id, "keys": [one.key for one in rows], "chosen": own if choose else None},
         )
     return rows
 

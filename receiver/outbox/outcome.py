@@ -43,6 +43,10 @@ FORGOTTEN: Final = Outcome(
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
 )
+HELD: Final = (
+    "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
+    " transaction, and use READ COMMITTED"
+)
 
 _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
 

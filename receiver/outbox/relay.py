@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections import Counter
 from datetime import UTC
 from functools import partial
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, NotCommitted
 from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.http.batch import SUBMIT_MAX
@@ -22,7 +23,7 @@ from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
 from receiver.outbox import claims
 from receiver.outbox.activity import Activity
-from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, State, outcome_of
+from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, HELD, State, outcome_of
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
 
@@ -69,6 +70,7 @@ class Relay:
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
         self._failures = 0
+        self._repeat_at: dict[str, float] = {}
         self._reason: str | None = None
         self.submitted = 0
 
@@ -95,8 +97,7 @@ class Relay:
         for task in [one for one in self._sending if one.done()]:
             self._sending.remove(task)
             task.result()
-        if self._failures:
-            await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
+        await self._back_off()
         try:
             if self._draining.is_set() or not await self._claim():
                 self._failures = 0  # another instance or a person has dealt with the rows
@@ -108,6 +109,10 @@ class Relay:
                 await asyncio.sleep(LONGEST_PAUSE_S)
             await asyncio.sleep(random.random())  # noqa: S311
 
+    async def _back_off(self) -> None:
+        if self._failures:
+            await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
+
     async def _claim(self) -> bool:
         """Begin to send a batch, if any rows are due. Return whether they were."""
         look = partial(claims.due_queues, queue_id=self._queue_id)
@@ -117,29 +122,55 @@ class Relay:
         for queue_id in queues or ():
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
-            claim = partial(claims.claim, queue_id=queue_id, most=self._most, own=self._queue_id, choose=choose)
-            if rows := await self._lanes.run(claim, budget_s=CALL_S):
+            claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose)
+            try:
+                rows = await self._lanes.run(partial(claim, most=self._most), budget_s=CALL_S)
+            except NotCommitted as error:
+                if error.errno != LOCK_WAIT_TIMEOUT:
+                    raise
+                await self._send_in_place(queue_id, claim, ambiguous)
+                continue
+            if rows:
                 self._activity.note()
                 self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
                 return True
         return False
 
+    async def _send_in_place(
+        self, queue_id: str, claim: Callable[..., Awaitable[list[Claimed]]], ambiguous: bool
+    ) -> None:
+        """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
+
+        Since no row says whether Orbit has it, all are sent again when a claim would have ended.
+        """
+        self._report(HELD)
+        place = claims.InPlace(repeat=time.monotonic() >= self._repeat_at.get(queue_id, 0))
+        while not self._draining.is_set() and (
+            rows := await self._lanes.run(partial(claim, most=self._most, place=place), budget_s=CALL_S)
+        ):
+            self._pace(await self._submit(rows, ambiguous))
+            await self._back_off()
+            place = place._replace(at=rows[-1].due_at.decode(), key=rows[-1].key)
+        if place.repeat:
+            self._repeat_at[queue_id] = time.monotonic() + claims.LEASE_S
+
     async def _send(self, queue_id: str, rows: list[Claimed], ambiguous: bool) -> None:
-        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
-        outcomes |= await self._submit([row for row in rows if row not in outcomes])
-        self._learn(outcomes)
+        outcomes = await self._submit(rows, ambiguous)
+        self._pace(outcomes)
+        self._count(outcomes)
         settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes)
         try:
             await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
 
-    async def _submit(self, rows: list[Claimed]) -> dict[Claimed, Outcome]:
+    async def _submit(self, rows: list[Claimed], ambiguous: bool) -> dict[Claimed, Outcome]:
+        outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
+        rows = [row for row in rows if row not in outcomes]
         try:
             until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
-            return dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
-        outcomes: dict[Claimed, Outcome] = {}
+            return outcomes | dict.fromkeys(rows, outcome_of(error, alone=False)._replace(state=State.WAITING))
         tasks: dict[Claimed, Keyed] = {}
         for row in rows:
             if until and row.old_since and row.old_since.replace(tzinfo=UTC) <= parse_time(until, "removed_until"):
@@ -153,14 +184,17 @@ class Relay:
         results = await self._client.submit_many(tasks.values())
         return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}
 
-    def _learn(self, outcomes: dict[Claimed, Outcome]) -> None:
-        """Log the outcomes. A proxy can refuse a whole request for one task, so failures make batches smaller."""
-        counts = Counter(one.state for one in outcomes.values())
-        self.submitted += counts[State.SUBMITTED]
-        if counts[State.WAITING] == len(outcomes):
+    def _pace(self, outcomes: dict[Claimed, Outcome]) -> None:
+        """A proxy can refuse a whole request for one task, so failures make batches smaller."""
+        if all(one.state is State.WAITING for one in outcomes.values()):
             self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
         else:
             self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
+
+    def _count(self, outcomes: dict[Claimed, Outcome]) -> None:
+        """Count and log the outcomes."""
+        counts = Counter(one.state for one in outcomes.values())
+        self.submitted += counts[State.SUBMITTED]
         if counts[State.SUBMITTED]:
             _log.info("tasks submitted", count=counts[State.SUBMITTED])
         for row, outcome in outcomes.items() if counts[State.REFUSED] else ():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import MappingProxyType
 from typing import Any, Final, TypedDict, cast
 
@@ -44,9 +44,9 @@ class Options(TypedDict, total=False):
     idempotent: bool
     priority: int
     concurrency_key: str | None
-    timeout_s: float
-    attempt_timeout_s: float
-    delay_s: float
+    timeout_s: float | timedelta
+    attempt_timeout_s: float | timedelta
+    delay_s: float | timedelta
     not_before: datetime | None
 
 
@@ -84,6 +84,7 @@ def row_of(
         "request_hex": text.hex(),
         "request_bytes": len(text),
         "request_sha256": submission.digest(request, document["payload"]),
+        "priority": request.priority,
         "trace": None if trace is None else trace.text,
     }
 

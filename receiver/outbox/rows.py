@@ -45,9 +45,15 @@ GROUPS: Final = sql(
 COUNT: Final = sql(
     "SELECT COUNT(*), MIN(created_at), MAX(reason) FROM"
     f" ((SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
-    f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
+    + "".join(
+        f" (SELECT {_COUNTED} FROM {_BY_STATE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1)"
+        " UNION"
+        for days in range(1, 10)
+    )
+    + f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
-"""A row that has failed goes to the end of the line, so the last one is read too."""
+"""Each step of priority puts a row a day ahead, so the oldest row may be the first of any of these days. A row that
+has failed goes to the end of the line, so the last one is read too."""
 PAGE: Final = sql(
     f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"

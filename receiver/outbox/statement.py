@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 import warnings
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from pymysql.constants.SERVER_STATUS import SERVER_STATUS_IN_TRANS
 from sqlalchemy import Engine, Insert, bindparam, event, func, literal_column, null
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.orm import Session
 
 from orbit.mysql.statement import bound
 from orbit.runtime.logs import get_logger
@@ -36,6 +37,8 @@ NOT_EXECUTED: Final = (
 
 BEFORE_TASK: Final[set[Callable[[], object]]] = set()
 """Called outside of handlers. `receiver.django` refuses a statement here that could not join its transaction."""
+
+_NO_SUCH_SAVEPOINT: Final = 1305
 
 _log: Final = get_logger(__name__)
 
@@ -64,10 +67,10 @@ def _compile(statement: _Upsert, compiler: SQLCompiler, **options: Any) -> str:
 
 
 _NOW: Final = func.utc_timestamp(literal_column("6"))
-_EMPTY: Final = _Upsert(receiver_outbox).values(
-    state=literal_column("'waiting'"), reason=null(), created_at=_NOW, due_at=_NOW
-)
+_EMPTY: Final = _Upsert(receiver_outbox).values(state=literal_column("'waiting'"), reason=null(), created_at=_NOW)
 INSERT: Final = _EMPTY.values(
+    # Relays send in the order of `due_at`, so each step of priority puts a task a day ahead of the others.
+    due_at=func.subdate(_NOW, bindparam("priority")),
     request=func.unhex(bindparam("request_hex")),
     **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
 )
@@ -92,7 +95,8 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     if call is not None:
         call.at_end.append(partial(request.require, call))
-    return _EMPTY.values(**row, request=func.unhex(bindparam("request_hex", callable_=request.take)))
+    due_at = func.subdate(_NOW, row.pop("priority"))
+    return _EMPTY.values(**row, due_at=due_at, request=func.unhex(bindparam("request_hex", callable_=request.take)))
 
 
 class _Request:
@@ -127,10 +131,44 @@ def _explain(context: ExceptionContext) -> None:
 
 
 @event.listens_for(Engine, "do_execute")
-def _require_transaction(_cursor: object, _text: str, _values: object, context: Any) -> None:
+def _require_transaction(cursor: Any, _text: str, _values: object, context: Any) -> None:
     """With autocommit, the task would be submitted although the application rolls back, or fails a moment later."""
     if isinstance(context.invoked_statement, _Upsert):
         driver = context.root_connection.connection.driver_connection
         commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
-        if commits and not getattr(driver, "server_status", 0) & SERVER_STATUS_IN_TRANS:
-            raise InvalidRequest("outbox.task needs a transaction, but this connection has autocommit")
+        if not commits:
+            return
+        # Not every driver knows of an explicit BEGIN, but only in a transaction does a savepoint outlast its statement.
+        try:
+            cursor.execute("SAVEPOINT receiver_outbox")
+            cursor.execute("RELEASE SAVEPOINT receiver_outbox")
+        except context.dialect.loaded_dbapi.Error as error:
+            if error.args[:1] != (_NO_SUCH_SAVEPOINT,):
+                raise
+            raise InvalidRequest(
+                "outbox.task needs a transaction, but this connection has autocommit: turn that off, or execute BEGIN"
+            ) from None
+
+
+def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
+    """A session with `binds` knows no engine for our table. If it has only one, the task belongs there.
+
+    A listener for `do_orm_execute` could choose it too, but would change how all queries of the application are run.
+    """
+
+    @wraps(get_bind)
+    def choose(session: Any, *arguments: Any, **options: Any) -> Any:
+        try:
+            return get_bind(session, *arguments, **options)
+        except UnboundExecutionError as error:
+            if isinstance(options.get("clause"), _Upsert):
+                binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
+                if len(engines := set(binds.values())) == 1:
+                    return engines.pop()
+                error.add_note('name the database of the task: execute(task, bind_arguments={"mapper": YourModel})')
+            raise
+
+    return choose
+
+
+Session.get_bind = _or_only_engine(Session.get_bind)  # type: ignore[method-assign]

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import signal
+from contextlib import AsyncExitStack, asynccontextmanager
 from urllib.parse import urlsplit
 
 import httpx
@@ -14,8 +15,8 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
-from receiver.outbox import claims, rows
-from receiver.outbox.outcome import Outcome, State
+from receiver.outbox import claims, relay, rows
+from receiver.outbox.outcome import HELD, Outcome, State
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
@@ -120,6 +121,75 @@ async def test_open_transactions_hold_up_nothing_and_count_only_if_they_commit(a
             await late.commit()
             await application.all_submitted()
     assert await application.tasks() == ["early", "late", "locked"]
+
+
+@asynccontextmanager
+async def gap_locked(application):
+    """Stay in a transaction that has rolled back a task, so that no row can move to the end of `by_state`."""
+    url = application.engine.url.set(drivername="mysql+aiomysql")
+    async with create_async_engine(url, poolclass=NullPool, isolation_level="REPEATABLE READ").connect() as connection:
+        await connection.execute(outbox.task("charge", 0, key="never-committed"))
+        savepoint = await connection.begin_nested()
+        await connection.execute(outbox.task("charge", 0, key="undone"))
+        await savepoint.rollback()
+        yield
+
+
+async def test_tasks_are_sent_once_while_a_rolled_back_savepoint_locks_the_index(application, gate, monkeypatch):
+    async def count(data):
+        sent.append(data.count(b'"operation_key"'))
+
+    sent, gate.judge = [], count
+    monkeypatch.setattr(relay, "SUBMIT_MAX", 2)
+    monkeypatch.setattr(claims, "LEASE_S", 3600)
+    await application.commit("a", "b", "c")
+    await application.sql("UPDATE receiver_outbox SET due_at = UTC_TIMESTAMP() - INTERVAL 1 HOUR")  # all the same
+    async with AsyncExitStack() as lock, AsyncExitStack() as running:
+        await lock.enter_async_context(gap_locked(application))
+        await running.enter_async_context(application.receiver(ORBIT_URL=gate.url))
+        await eventually(application.tasks, lambda found: len(found) == 3)
+        await application.commit("ahead", priority=1)
+        await eventually(application.tasks, lambda found: len(found) == 4)
+        found = {(row["state"], row["chosen_queue_id"], row["reason"]) for row in (await application.rows()).values()}
+        assert (found, sent) == ({("waiting", application.queue_id, HELD)}, [2, 1, 1])
+        await lock.aclose()
+        await application.all_submitted()
+    assert await application.tasks() == ["a", "ahead", "b", "c"]
+
+
+async def test_a_task_whose_sending_fails_while_the_index_is_locked_is_sent_again(application, gate, monkeypatch):
+    async def fail_once(_):
+        gate.judge = None
+        return 503
+
+    gate.judge = fail_once
+    monkeypatch.setattr(claims, "LEASE_S", 0)
+    await application.commit("one")
+    async with gap_locked(application), application.receiver(ORBIT_URL=gate.url):
+        await eventually(application.tasks, lambda found: found == ["one"])
+    assert (gate.judge, (await application.rows())["one"]["reason"]) == (None, HELD)
+
+
+async def test_higher_priorities_are_sent_first(application, gate, monkeypatch):
+    async def note(data):
+        sent.extend(one["operation_key"] for one in json.loads(data.partition(b"\r\n\r\n")[2])["tasks"])
+
+    sent, gate.judge = [], note
+    monkeypatch.setattr(relay, "BATCHES", 1)
+    await application.commit("old", "new")
+    await application.commit("middle", priority=1)
+    await application.commit("urgent", priority=9)
+    async with application.receiver(ORBIT_URL=gate.url):
+        await application.all_submitted()
+    assert sent == ["urgent", "middle", "old", "new"]
+
+
+async def test_the_age_of_a_task_is_reported_although_others_have_overtaken_it(application, receiver):
+    await application.commit("old")
+    await application.sql("UPDATE receiver_outbox SET created_at = SUBTIME(created_at, '1:00'), due_at = created_at")
+    await application.commit("new")
+    await application.commit(*map(str, range(rows.MOST)), priority=1)
+    assert (await rows.Outbox(receiver.lane(), application.queue_id).summary()).behind_s >= 3600
 
 
 async def test_a_result_chains_the_next_task_in_the_trace_of_the_first(application, api, spans, platform_dsn):

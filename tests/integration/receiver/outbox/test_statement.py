@@ -3,14 +3,15 @@
 import asyncio
 import gc
 import inspect
+import tracemalloc
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import pytest
 from sqlalchemy import NullPool, create_engine, text
-from sqlalchemy.exc import IntegrityError, ProgrammingError
+from sqlalchemy.exc import IntegrityError, ProgrammingError, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver import outbox
@@ -84,6 +85,70 @@ async def test_a_connection_with_autocommit_is_refused_outside_of_a_transaction(
     assert await keys(receiver) == ["begun"]
 
 
+def test_a_begin_counts_although_the_driver_does_not_know_of_it(receiver, engine, monkeypatch):
+    """mysqlclient and mysql-connector have no `server_status`."""
+    with create_engine(engine.url, poolclass=NullPool, isolation_level="AUTOCOMMIT").connect() as connection:
+        for end in ("COMMIT", "ROLLBACK"):
+            connection.execute(text("BEGIN"))
+            monkeypatch.setattr(driver := connection.connection.driver_connection, "get_autocommit", lambda: True)
+            driver.server_status = 0
+            connection.execute(outbox.task("charge", {}, key=end))
+            connection.execute(text(end))
+    assert [one.key for one in submitted_sync(dsn=receiver.dsns.run.render())] == ["COMMIT"]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+async def test_a_session_with_binds_writes_the_task_to_its_only_engine(receiver, engine):
+    def blocking():
+        with Session(binds={Base: engine, Order: engine}) as session, session.begin():
+            session.execute(outbox.task("charge", {}, key="sync"))
+            with pytest.raises(UnboundExecutionError):
+                session.execute(text("SELECT 1"))
+
+    await asyncio.to_thread(blocking)
+    other = create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
+    for end in ("commit", "rollback"):
+        async with AsyncSession(binds={Base: other}) as session:
+            await session.execute(outbox.task("charge", {}, key=end))
+            await getattr(session, end)()
+    assert await keys(receiver) == ["commit", "sync"]
+
+
+def test_a_session_with_several_engines_is_told_how_to_choose(receiver, engine):
+    statement = outbox.task("charge", {}, key="order-1")
+    with Session(binds={Base: create_engine("sqlite://"), Order: engine}) as session, session.begin():
+        with pytest.raises(UnboundExecutionError, match="bind_arguments"):
+            session.execute(statement)
+        session.execute(statement, bind_arguments={"mapper": Order})
+    assert [one.key for one in submitted_sync(dsn=receiver.dsns.run.render())] == ["order-1"]
+
+
+def test_options_in_ordinary_forms_reach_the_row(receiver, engine):
+    with engine.begin() as connection:
+        connection.execute(outbox.task("charge", {}, key="order-1", idempotent="False", timeout_s=timedelta(minutes=1)))
+    (found,) = submitted_sync(dsn=receiver.dsns.run.render())
+    assert (found.task.recovery_safety, found.task.task_timeout_ms) == ("RECONCILE_ONLY", 60_000)
+
+
+def test_a_huge_payload_is_refused_without_a_copy_of_its_objects():
+    payload = [{"n": None}] * 300_000
+    tracemalloc.start()
+    try:
+        with pytest.raises(InvalidRequest, match="payload: must not exceed"):
+            outbox.task("charge", payload, key="order-1")
+        assert tracemalloc.get_traced_memory()[1] < 3 * len(payload) * len('{"n":null},')
+    finally:
+        tracemalloc.stop()
+
+
 def test_the_id_of_the_applications_last_row_stays(receiver):
     with engine_of(receiver.dsns.admin).begin() as connection:
         connection.execute(text("CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 17"))
@@ -114,6 +179,8 @@ def nested(depth):
         ({"priority": 10}, "priority"),
         ({"max_attempts": 0}, "max_attempts"),
         ({"timeout_s": 0.1}, "timeout"),
+        ({"timeout_s": "60"}, "timeout_s"),
+        ({"timeout_s": float("inf")}, "timeout_s"),
         ({"labels": {"shop": 1}}, "labels"),
         ({"labels": {"shop": print}}, "labels"),
         ({"not_before": datetime.fromisoformat("2030-01-01")}, "not_before"),
