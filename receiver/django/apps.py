@@ -1,7 +1,7 @@
 """The app's configuration."""
 
 from django.apps import AppConfig
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
@@ -15,10 +15,10 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         """Outside of handlers and tests, this changes nothing."""
         from receiver.django.lending import install  # noqa: PLC0415 - it needs the settings
         from receiver.django.outbox import refuse_statements_in_atomic  # noqa: PLC0415
-        from receiver.django.tables import empty_test_outbox  # noqa: PLC0415
+        from receiver.django.tables import create_test_tables, empty_test_outbox  # noqa: PLC0415
         from receiver.outbox.statement import BEFORE_TASK  # noqa: PLC0415
 
         install()
         BEFORE_TASK.add(refuse_statements_in_atomic)
-        # Django sends this signal after a flush too, but only for apps with models.
-        post_migrate.connect(empty_test_outbox)
+        pre_migrate.connect(create_test_tables, sender=self)
+        post_migrate.connect(empty_test_outbox, sender=self)  # Django sends this signal after a flush too

@@ -7,6 +7,7 @@ from typing import Any
 
 from django.core import mail
 from django.db import connections
+from django.db.migrations.loader import MigrationLoader
 
 from orbit.mysql.connection.session import for_server
 from receiver.django.config import alias, is_test_database
@@ -31,11 +32,23 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
             editor.execute(for_server(sql, connection.mysql_server_info), params=None)
 
 
+def create_test_tables(using: str, **_: object) -> None:
+    """Tests can turn migrations off. Django then creates the tables of models, but the receiver's have none."""
+    if _is_under_test(using) and MigrationLoader.migrations_module("receiver")[0] is None:
+        with connections[using].schema_editor() as editor:
+            create_tables(STEPS[-1].version, None, editor)
+
+
 def empty_test_outbox(using: str, **_: object) -> None:
     """Django only empties the tables of models between tests, but the next test may use the same keys again."""
     connection = connections[using]
-    testing = hasattr(mail, "outbox")  # only Django's test environment sets it
-    if testing and using == alias() and connection.vendor == "mysql" and is_test_database(connection.settings_dict):
+    if _is_under_test(using):
         with connection.cursor() as cursor:
             if receiver_outbox.name in connection.introspection.table_names(cursor):
                 cursor.execute("DELETE FROM receiver_outbox")
+
+
+def _is_under_test(using: str) -> bool:
+    connection = connections[using]
+    testing = hasattr(mail, "outbox")  # only Django's test environment sets it
+    return testing and using == alias() and connection.vendor == "mysql" and is_test_database(connection.settings_dict)

@@ -1,0 +1,1 @@
+"""A Django site without models, whose tests run without migrations."""
