@@ -10,6 +10,7 @@ import click
 
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
@@ -53,7 +54,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
         with out.table(nothing="no tasks wait in the outbox"):
             async for page in rows.pages(*(State if everything else _OPEN)):
                 for entry in page:
-                    out.members(members_of(entry))
+                    out.members(members_of(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 
 @outbox.command(epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"))

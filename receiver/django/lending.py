@@ -29,7 +29,7 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
-from receiver.django.config import alias
+from receiver.django.config import alias, name_of
 from receiver.django.outbox import NoTransaction
 from receiver.handler.call import AT_BEGIN
 from receiver.handler.dbapi import INSIDE, Cursor
@@ -106,7 +106,7 @@ async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
 
 def _has_plugin(wrapper: Any) -> bool:
     """Return whether anything but Django's own code runs when a transaction begins or ends."""
-    methods = (Atomic.__enter__, Atomic.__exit__, wrapper.commit, wrapper.rollback, wrapper._commit)  # noqa: SLF001
+    methods = (Atomic.__enter__, Atomic.__exit__, wrapper.commit, wrapper.rollback)
     return not all(getattr(one, "__globals__", {}).get("__name__", "").startswith("django.") for one in methods)
 
 
@@ -124,7 +124,7 @@ class _Loan:
         self._original = load_backend(self._database["ENGINE"]).DatabaseWrapper
         self._block = Atomic(self.alias, savepoint=True, durable=False)
         self._wrapper: Any = None
-        self._ours = self._original.vendor == "mysql" and self._database["NAME"] == call.dbapi.application.database
+        self._ours = self._original.vendor == "mysql" and name_of(self._database) == call.dbapi.application.database
         self.shared = self._ours and _has_plugin(self._original)
         self.leaving = False
         self.hooks: list[tuple[CallScope, list[_Hook]]] = []

@@ -8,7 +8,6 @@ whichever object made the statement.
 from __future__ import annotations
 
 import asyncio
-import threading
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -70,7 +69,6 @@ class GuardedConnection(PoolProxiedConnection):
         self.application = application
         self.guard = Guard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
-        self._thread = threading.get_ident()
         self._transaction = transaction
         self._encoders = values.encoders(backslashes=not application.doubles_quotes)
         self._turn = asyncio.Lock()
@@ -94,7 +92,8 @@ class GuardedConnection(PoolProxiedConnection):
     @property
     def on_loop(self) -> bool:
         """Whether the caller is in the thread of the event loop, where it must not block."""
-        return threading.get_ident() == self._thread
+        # Under gevent, the id of a thread would differ in each greenlet of SQLAlchemy.
+        return asyncio._get_running_loop() is self.loop  # noqa: SLF001 - exported for other event loops
 
     def character_set_name(self) -> str:
         return "utf8mb4"
