@@ -78,12 +78,17 @@ async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Seq
     name, before = settings.handler_name, await usual_handler(lane, settings)
     if (before or "") == name or await state.usable(lane) is not None:
         return
+
+    async def work(transaction: Transaction) -> None:
+        if await state.read(transaction, settings.scope, _HANDLER, lock=True) == before:  # else a later start has won
+            await state.write(transaction, settings.scope, _HANDLER, name)
+
     with suppress(NotCommitted, CommitUnconfirmed):  # a note must not keep a receiver from starting
         if before is None and (other := await twin(lane, settings, earlier_names)):
             await note(lane, settings, Kind.SAME_HANDLER, other)
         if before == "":
             await note(lane, settings, Kind.LEFT_OUT)
-        await lane.run(lambda tx: state.write(tx, settings.scope, _HANDLER, name), budget_s=state.CALL_S)
+        await lane.run(work, budget_s=state.CALL_S)
 
 
 async def usual_handler(lane: Lane, settings: Settings) -> str | None:

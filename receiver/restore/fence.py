@@ -62,6 +62,9 @@ class _Reading(NamedTuple):
     raised_at: datetime
     paused: bool
 
+    def is_below(self, earlier: _Reading) -> bool:
+        return self.server_run == earlier.server_run and self.raised_at < earlier.raised_at
+
 
 class Fence:
     """The fence as one process has seen it. The methods raise DatabaseError, and are safe to cancel and to repeat.
@@ -104,13 +107,12 @@ class Fence:
 
         async def work(transaction: Transaction) -> _Reading:
             await transaction.execute(_RAISE, values)
-            return await self._read(transaction)
+            now = await self._read(transaction)
+            if self._pauses and now.is_below(seen):
+                await transaction.execute(_PAUSE, values)
+            return now
 
-        try:
-            self._compare(seen, await if_migrated(lanes.run(work, budget_s=CALL_S)))
-        except Refusal:
-            await if_migrated(lanes.run(lambda tx: tx.execute(_PAUSE, values), budget_s=CALL_S))
-            raise
+        self._compare(seen, await if_migrated(lanes.run(work, budget_s=CALL_S)))
 
     async def follow_storing(self, lanes: LanePool) -> Never:
         """Advance soon after events were stored, in a transaction of its own, so that theirs wait for no common row."""
@@ -124,7 +126,7 @@ class Fence:
 
     def _compare(self, seen: _Reading, now: _Reading | None) -> None:
         """Raise Refusal, or remember the higher reading. `now` is None if the table is gone."""
-        if now is None or now.paused or (now.server_run == seen.server_run and now.raised_at < seen.raised_at):
+        if now is None or now.paused or now.is_below(seen):
             self.went_back = True
             if self._pauses:
                 raise Refusal(_DROPPED if now is None else _RESTORED)

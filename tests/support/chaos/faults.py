@@ -8,14 +8,17 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import pymysql
 
+from orbit.mysql.lane import Lane
+from receiver.restore.fence import Fence
 from tests.support.chaos import look
 from tests.support.chaos.world import RESTART_S
 from tests.support.database.dump import dump, events_in, restore
+from tests.support.database.lanes import PATIENT
 from toxiproxy import (
     CutAfterCommit,
     CutAfterStatement,
@@ -165,6 +168,10 @@ async def go_back(world: World, planned: Planned) -> None:
         world.taken_back.update(events_in(replaced) - events_in(earlier))
         world.orders_taken_back.update(number for (number,) in set(replaced["placed"]) - set(earlier["placed"]))
         assert later - events_in(await asyncio.to_thread(dump, dsn)), "no acknowledged event is gone"
+        # The receivers cannot know that all tables went back at once, so a person says that the restore is over.
+        async with Lane(dsn, PATIENT, name="operator") as lane:
+            scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
+            await Fence(SimpleNamespace(scope=scope, handler=None)).resume(lane)
 
 
 def _of(several: Sequence[T], planned: Planned) -> T:
