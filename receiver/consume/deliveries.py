@@ -122,7 +122,7 @@ class DeliveryHandler:
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         if isinstance(decision, Release) and not decision.uses_attempt and not for_outage:
             if decision.delay_s:  # without a delay, the event only had no turn
-                facts["reason"] = "another transaction seems to lock a row that it needs"
+                facts["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
             log_each(__name__, "warning" if decision.delay_s else "debug", "event postponed", [row])
             return
