@@ -92,12 +92,19 @@ class Handler:
                 calls.setdefault(function if function.batch else event.event_id, []).append(event)
         return list(calls.values())
 
-    async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
+    async def invoke(
+        self,
+        transaction: mysql.Transaction,
+        events: Sequence[Event],
+        waiting: list[CallScope],
+        *,
+        undoable: bool = False,
+    ) -> None:
         """Make one call within the events' transaction, which must be rolled back after any exception.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        it, and HandlerFailed for everything else. If the call must learn of the outcome, it is added to `waiting`, also
-        after an exception. Safe to cancel.
+        it, NeedsSavepoint, and HandlerFailed for everything else. If the call must learn of the outcome, it is added to
+        `waiting`, also after an exception. Safe to cancel.
         """
         function = self._function(events[0])
         assert function is not None
@@ -106,10 +113,11 @@ class Handler:
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.strict, call.moved = isinstance(self._target, Router), moved
-            call.dbapi.on_late = partial(late_write, call, function)
+            call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
             raised, caught = await _in_own_task(call, function, events, waiting)
-            if call.misplaced is None or transaction.failure is not None or not await call.dbapi.undo():
+            if call.misplaced is None or transaction.failure is not None:
                 break
+            await call.dbapi.undo()
             moved.add(call.misplaced)
         database = transaction.failure
         if database is not None and database.kind.passes and database.reason != CANCELLED:

@@ -20,6 +20,7 @@ from sqlalchemy.util import await_only
 
 from receiver.handler import timestamps, values
 from receiver.handler.guard import ENDS, Guard, NotAllowed, Savepoint
+from receiver.inbox.calls import NeedsSavepoint
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,7 +62,7 @@ class GuardedConnection(PoolProxiedConnection):
     """`failure` is the first thing that keeps the event from being stored, even if the handler has caught it.
 
     `on_late` is called for each statement that comes after `end`. `blocking` says that a plain function has used
-    its transaction in its thread. Such a call begins with a savepoint, because it may have to be repeated on the loop.
+    its transaction in its thread. A call that is `undoable` begins with a savepoint, so that it can be repeated.
     `told` says that the lane has ended the transaction, and that the libraries are now being told so.
     """
 
@@ -76,8 +77,7 @@ class GuardedConnection(PoolProxiedConnection):
         self._for_threads: set[asyncio.Task[Any]] = set()
         self._info: dict[Any, Any] = {}
         self.dbapi_connection = self.driver_connection = self
-        self._undoable: bool | None = None  # the first statement decides
-        self.ended = self.blocking = self.told = False
+        self.ended = self.blocking = self.told = self.undoable = self._sent = False
         self.failure: Exception | None = None
         self.on_late: Callable[[], object] = lambda: None
 
@@ -158,10 +158,9 @@ class GuardedConnection(PoolProxiedConnection):
                 if len(data) + 1 >= self.application.max_allowed_packet:
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")
-                if self._undoable is None:
-                    self._undoable = self.blocking
-                    if self.blocking:
-                        await self._transaction.run_as_application(b"SAVEPOINT `before call`")
+                if self.undoable and not self._sent:
+                    await self._transaction.run_as_application(b"SAVEPOINT `before call`")
+                self._sent = True
                 return await self._transaction.run_as_application(data), savepoint
         finally:
             self._running -= 1
@@ -213,12 +212,13 @@ class GuardedConnection(PoolProxiedConnection):
                 task.cancel()
             await asyncio.wait(self._for_threads)
 
-    async def undo(self) -> bool:
-        """Take back all that an ended call has sent. Return false if it has no savepoint for that. Safe to cancel."""
-        if self._undoable:
+    async def undo(self) -> None:
+        """Take back all that an ended call has sent. Raises NeedsSavepoint unless it is `undoable`. Safe to cancel."""
+        if self._sent:
+            if not self.undoable:
+                raise NeedsSavepoint
             await self._transaction.run_as_application(b"ROLLBACK TO `before call`")
             await self.clean_up()
-        return self._undoable is not False
 
     async def clean_up(self) -> None:
         """Remove what the call has left in MySQL's session, which the next event uses. A cancellation closes it."""

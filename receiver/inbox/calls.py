@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
@@ -61,14 +62,23 @@ class Ending(NamedTuple):
     wait_sql: str = ""
 
 
+class NeedsSavepoint(Exception):
+    """A call must be repeated, but has already written. This is too rare to begin every call with a savepoint."""
+
+
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Return the events of each call. Those that need none are left out."""
 
-    async def invoke(self, transaction: Transaction, events: Sequence[Event], waiting: list[Any]) -> None:
-        """Make one call. Add it to `waiting` if it needs the outcome. Raises HandlerFailed and StatementFailed."""
+    async def invoke(
+        self, transaction: Transaction, events: Sequence[Event], waiting: list[Any], *, undoable: bool
+    ) -> None:
+        """Make one call, and add it to `waiting` if it needs the outcome.
+
+        Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`.
+        """
 
     async def finish(self, waiting: Sequence[Any], ending: Ending | None) -> None:
         """Tell these calls the outcome, or with None only release them. Raises nothing. Safe to cancel."""
@@ -95,6 +105,7 @@ class Calls:
         self.overrun: BaseException | None = None
         """What ended the call that ran out of time."""
         self._waiting: list[Any] = []
+        self._undoable = False
         self.current: Sequence[Event] = ()
         self.returned = self.done = 0
         self.took_s = 0.0
@@ -106,6 +117,14 @@ class Calls:
 
         Raises HandlerFailed if a call has used up its time.
         """
+        with suppress(NeedsSavepoint):
+            return await self._try(lane, work, wait_sql)
+        self._undoable, self._transaction, self.current = True, None, ()
+        return await self._try(lane, work, wait_sql)
+
+    async def _try(
+        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str]
+    ) -> T:
         ending = None
         try:
             value = await self._commit(lane, work)
@@ -165,7 +184,7 @@ class Calls:
     ) -> None:
         self.current = events
         try:
-            await self._on_result.invoke(transaction, events, self._waiting)
+            await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
         except BaseException as error:
             if limit.expired():
                 self.overrun = error
