@@ -188,7 +188,7 @@ def _is_running() -> bool:
 
 
 def _settings() -> Any:
-    return import_module("django.conf").settings
+    return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # each call of a handler asks
 
 
 def _database() -> Mapping[str, Any]:

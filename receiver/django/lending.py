@@ -12,7 +12,7 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from datetime import datetime
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -57,6 +57,7 @@ _ASYNC_ATOMIC: Final = Advice(
 )
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
 _OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
+_backend: Final = cache(load_backend)
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
@@ -104,9 +105,9 @@ async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
         await call.thread.run(lambda: loan.wrapper)
 
 
-def _has_plugin(wrapper: Any) -> bool:
-    """Return whether anything but Django's own code runs when a transaction begins or ends."""
-    methods = (Atomic.__enter__, Atomic.__exit__, wrapper.commit, wrapper.rollback)
+@lru_cache(8)
+def _has_plugin(*methods: object) -> bool:
+    """Return whether any of the methods that begin and end a transaction is not Django's own."""
     return not all(getattr(one, "__globals__", {}).get("__name__", "").startswith("django.") for one in methods)
 
 
@@ -121,13 +122,16 @@ class _Loan:
         self.call = call
         self.alias = alias()
         self._database = connections.settings[self.alias]
-        self._original = load_backend(self._database["ENGINE"]).DatabaseWrapper
-        self._block = Atomic(self.alias, savepoint=True, durable=False)
+        self._original = original = _backend(self._database["ENGINE"]).DatabaseWrapper
         self._wrapper: Any = None
-        self._ours = self._original.vendor == "mysql" and name_of(self._database) == call.dbapi.application.database
-        self.shared = self._ours and _has_plugin(self._original)
+        self.shared = _has_plugin(Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback) and self._ours
         self.leaving = False
         self.hooks: list[tuple[CallScope, list[_Hook]]] = []
+
+    @property
+    def _ours(self) -> bool:
+        name = self.call.dbapi.application.database
+        return bool(self._original.vendor == "mysql" and name_of(self._database) == name)
 
     @property
     def wrapper(self) -> Any:
@@ -135,6 +139,7 @@ class _Loan:
             if not self._ours:
                 self.call.dbapi.refuse(_OTHER_DATABASE)
             self._wrapper = _lent(self._original)(self._database, self)
+            self._block = Atomic(self.alias, savepoint=True, durable=False)
             self._block.__enter__()
         return self._wrapper
 
@@ -146,7 +151,7 @@ class _Loan:
             if (error := wrapper.rollback_exc) is not None and call.returned:
                 error.add_note(_CAUGHT)
             call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
-        if hooks := wrapper.take_hooks():
+        if hooks := wrapper.run_on_commit and wrapper.take_hooks():
             self.hooks.append((call, hooks))
         if hooks or self.shared:
             call.at_outcome.append((self._leave, True))

@@ -7,6 +7,7 @@ is known, and runs all blocking work of its call: the function, Django's async m
 from __future__ import annotations
 
 import asyncio
+import queue
 import sys
 import threading
 import traceback
@@ -41,7 +42,8 @@ class HandlerThread(Executor):
         self.kept = False
         self._closed = self._in_function = False
         self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
-        self._changed = threading.Condition(threading.Lock())
+        self._lock = threading.Lock()
+        self._wake: queue.SimpleQueue[None] = queue.SimpleQueue()  # much cheaper than a Condition
         self._thread: threading.Thread | None = None
         self._spare: HandlerThread | None = None
 
@@ -98,23 +100,24 @@ class HandlerThread(Executor):
 
     def add(self, job: Callable[[], object], done: Callable[..., object] = lambda *_: None) -> None:
         """Run a job after the others, and pass its value and its exception to `done`. Any thread can call this."""
-        with self._changed:
-            if self._thread is None:
-                thread = threading.Thread(target=self._work, name=NAME, daemon=True)
-                try:
-                    thread.start()
-                except RuntimeError as error:  # the system allows no more threads
-                    done(None, error)
-                    return
-                self._thread = thread
+        with self._lock:
             self._jobs.append((job, done))
-            self._changed.notify()
+            if self._thread is not None:
+                self._wake.put(None)
+                return
+            thread = self._thread = threading.Thread(target=self._work, name=NAME, daemon=True)
+        try:
+            thread.start()  # outside of the lock, for which the new thread would first have to wait
+        except RuntimeError as error:  # the system allows no more threads
+            with self._lock:
+                jobs, self._jobs, self._thread = self._jobs, deque(), None
+            for _, failed in jobs:
+                failed(None, error)
 
     def close(self) -> None:
         """Let the thread end with its last job."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify()
+        self._closed = True
+        self._wake.put(None)
         if self._spare is not None:
             self._spare.close()
 
@@ -128,12 +131,14 @@ class HandlerThread(Executor):
 
     def _work(self) -> None:
         while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._jobs or self._closed or not self.kept)
-                if not self._jobs:
+            with self._lock:
+                if not self._jobs and (self._closed or not self.kept):
                     self._thread = None
                     break
-            self._run_next()
+            if self._jobs:
+                self._run_next()
+            else:
+                self._wake.get()
         _close_django_connections()
 
     def _run_next(self) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import cached_property
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
 
@@ -44,11 +45,11 @@ CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", defau
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
 """A listener of a flush can make new changes. `Session.commit` flushes this often."""
-_SESSION_ENDS: Final = (
+_session_ends: Final = attrgetter(
     *("before_commit", "after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end"),
     *("deleted_to_detached", "deleted_to_persistent", "pending_to_transient", "persistent_to_transient"),
 )
-"""The events that a session can have when its transaction ends."""
+"""Gets the listeners of the events that a session can have when its transaction ends."""
 _ENGINES_MOST: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
 """They have no connections, only a dialect that knows its server, and the cache of compiled statements."""
@@ -213,9 +214,12 @@ class CallScope:
     @property
     def _has_listeners(self) -> bool:
         """Whether anybody would notice the end of SQLAlchemy's transaction. Otherwise, it is not worth its time."""
-        if self._connection.dispatch.commit or self._connection.dispatch.rollback:
+        connection = self._connection
+        if connection._has_events and (connection.dispatch.commit or connection.dispatch.rollback):  # noqa: SLF001
             return True
-        return "session" in vars(self) and any(getattr(self.session.sync_session.dispatch, n) for n in _SESSION_ENDS)
+        if "session" not in vars(self):
+            return False
+        return any(_session_ends(self.session.sync_session.dispatch))
 
     def keep_thread_for_listeners(self) -> None:
         """Let SQLAlchemy's listeners run in the thread in which a plain function has used its objects."""
@@ -252,13 +256,13 @@ class CallScope:
         await self.dbapi.end()
         for action in self.at_end:
             action()
-        if self._has_listeners:
+        if listened := self._has_listeners:
             self.at_outcome.insert(0, (self._finish, self.dbapi.blocking))
         # After a timeout, a thread can still be using the session.
         if returned and "session" in vars(self):
             if self.session.new or self.session.dirty or self.session.deleted:
                 self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
-            if not self._has_listeners:
+            if not listened:
                 self.session.expunge_all()
         self.succeeded = returned and self.dbapi.failure is None
         return self.dbapi.failure
