@@ -57,6 +57,9 @@ VARIABLE: Final = "RECEIVER_HANDLER"
 AT_BEGIN: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
 """Awaited before each function, with the earlier calls that wait. `receiver.django` lends the transaction here."""
 
+_MOVED_MOST: Final = 3
+"""Each function is repeated once. But a handler that builds a new router in each call would be repeated for ever."""
+
 _NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
 
 _log: Final = get_logger(__name__)
@@ -115,7 +118,7 @@ class Handler:
             call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
             raised, caught = await _in_own_task(call, function, events, waiting)
-            if call.misplaced is None or transaction.failure is not None:
+            if call.misplaced is None or transaction.failure is not None or len(moved) == _MOVED_MOST:
                 break
             await call.dbapi.undo()
             moved.add(call.misplaced)

@@ -197,7 +197,7 @@ async def test_a_plain_function_that_is_repeated_on_the_loop_fails_instead_of_as
     assert await notes(receiver) == set()
 
 
-async def test_a_call_whose_rows_cannot_be_taken_back_is_not_repeated(receiver, lane):
+async def test_a_function_that_is_new_in_each_call_is_not_repeated_for_ever(receiver, lane):
     async def handler(tx, event):
         await tx.execute(add("first"))
         await routed(lambda *_: asyncio.get_running_loop())(tx, event)
