@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-import pymysql
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
@@ -102,11 +100,7 @@ async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
         before = await set_limit(server, LOWERED)
-        # A session keeps the limit with which it began, and a lane that stores has already raised the fence.
-        writers = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s"
-        for (session_id,) in await admin.sql(server.admin, writers, receiver.dsns.run.user):
-            with suppress(pymysql.OperationalError):  # it has ended meanwhile
-                await admin.sql(server.admin, "KILL %s", session_id)
+        await admin.disconnect(server.admin, receiver.dsns.run.user)
         assert (await api.http.post(f"/v1/subscriptions/{subscription_id}/resume", json={})).status_code == 200
         (refused, *_) = await process.logged(message("database refused"))
         assert refused["reason"].startswith("max_allowed_packet is 32768, needed: at least 4194304")

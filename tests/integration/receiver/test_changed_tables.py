@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.support.database.admin import disconnect
 from tests.support.platform.deliveries import end_leases
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
@@ -41,6 +42,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
             "ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)"
         )
         await receiver.sql(f"REVOKE INSERT ON `{run.database}`.* FROM %s@'%%'", run.user)
+        await disconnect(receiver.dsns.admin, run.user)
         await cancelled_task(api)
         await process.logged(lambda line: line.get("paused") is True)
         await end_leases(platform_dsn, subscription_id)

@@ -7,15 +7,15 @@ on, so these functions run the driver in a thread, and `tests/support/event_loop
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
+
+import pymysql
 
 from orbit.sandbox.mysql.server import admin_cursor
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
-
-    import pymysql
 
     from orbit.mysql.dsn import DSN
 
@@ -52,6 +52,13 @@ async def named_rows(dsn: DSN, text: str, *values: Any) -> list[dict[str, Any]]:
     """Like `sql`, with the names of the columns."""
     names, rows = await asyncio.to_thread(_run, dsn, text, values)
     return [dict(zip(names, row, strict=True)) for row in rows]
+
+
+async def disconnect(dsn: DSN, user: str) -> None:
+    """End the sessions of an account, because they keep the limits and privileges with which they began."""
+    for (session_id,) in await sql(dsn, "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = %s", user):
+        with suppress(pymysql.OperationalError):  # it has ended meanwhile
+            await sql(dsn, "KILL %s", session_id)
 
 
 def _run(dsn: DSN, text: str, values: tuple[Any, ...]) -> tuple[list[str], list[tuple[Any, ...]]]:
