@@ -27,7 +27,7 @@ def orbit() -> NoReturn:
 
 def receiver() -> NoReturn:
     """Run `receiver`."""
-    _start("receiver", "receiver.cli:main", "receiver", drains=("consume", "tail"))
+    _start("receiver", "receiver.cli:main", "receiver", drains=("consume", "tail", "work"))
 
 
 def orbit_admin() -> NoReturn:

@@ -9,6 +9,7 @@ repair/             reprocess, verify and prune
 restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
+app/                App, which defines each task once, and its worker beside a receiver
 outbox/             the tasks that an application commits, and the relay that submits them
 setup/              the tables, the subscription, and the checks before the first event
 settings            the environment variables
@@ -23,6 +24,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 __all__ = [
+    "App",
     "BindingRefused",
     "Event",
     "Receiver",
@@ -35,6 +37,7 @@ __all__ = [
 ]
 
 _MODULES = {
+    "App": "receiver.app.definition",
     "BindingRefused": "receiver.setup.binding",
     "Event": "orbit.protocol.events.event",
     "Receiver": "receiver.service",
@@ -48,6 +51,7 @@ _MODULES = {
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver import outbox
+    from receiver.app.definition import App
     from receiver.handler.call import Transaction
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction

@@ -14,9 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from orbit.page.access import read_access
-from orbit.runtime.extras import MissingExtra
-from orbit.runtime.extras import load as load_extra
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.output import write_lines
@@ -24,7 +21,6 @@ from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.terminal.completion import completion
 from orbit.terminal.examples import examples
-from orbit.terminal.options import AddressOption
 from receiver.commands.bind import bind
 from receiver.commands.dismiss import dismiss
 from receiver.commands.doctor import doctor
@@ -36,11 +32,13 @@ from receiver.commands.quarantine import quarantine
 from receiver.commands.rebuild_view import rebuild_view
 from receiver.commands.replay import replay
 from receiver.commands.reprocess import reprocess
-from receiver.commands.run import FAILURE, INTERRUPTED, USAGE, fail, log_level_option, read_settings, run, say
+from receiver.commands.run import FAILURE, INTERRUPTED, fail, log_level_option, read_settings, run, say
+from receiver.commands.serving import page_of, serving_options
 from receiver.commands.show import show
-from receiver.commands.status import http_option, status
+from receiver.commands.status import status
 from receiver.commands.tail import tail
 from receiver.commands.verify import verify
+from receiver.commands.work import work as work_command
 from receiver.consume.demo import demo
 from receiver.consume.run import DRAIN_S, consume, locate
 from receiver.django.config import from_django
@@ -74,11 +72,12 @@ def main(context: click.Context) -> None:
     the subscription that `receiver init --subscribe` has made for this name and queue.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """
-    os.environ.update(read_settings(partial(from_django, stores=context.invoked_subcommand in _STORING)))
+    if context.invoked_subcommand != "work":  # with --reload, its child must read Django's settings anew
+        os.environ.update(read_settings(partial(from_django, stores=context.invoked_subcommand in _STORING)))
 
 
 _READING: Final = (completion, doctor, show, status, tail, verify)
-_CHANGING: Final = (bind, dismiss, migrate, outbox, prune, quarantine, rebuild_view, replay, reprocess)
+_CHANGING: Final = (bind, dismiss, migrate, outbox, prune, quarantine, rebuild_view, replay, reprocess, work_command)
 for _command in (*_READING, *_CHANGING):
     main.add_command(_command)
 
@@ -120,16 +119,7 @@ def demo_command() -> None:
 
 
 @main.command("consume", epilog=examples("receiver consume --http 127.0.0.1:9464"))
-@http_option(
-    help="Answer requests for /metrics, /livez and /readyz at this address, such as 127.0.0.1:9464. Off by default.",
-)
-@click.option(
-    "--page",
-    type=AddressOption(),
-    envvar="RECEIVER_PAGE",
-    show_envvar=True,
-    help="Show the receiver's state in a browser at this address, such as 127.0.0.1:9480. Off by default.",
-)
+@serving_options
 @log_level_option
 def consume_command(http: Address | None, page: Address | None) -> None:
     """Consume a subscription until SIGTERM or SIGINT.
@@ -140,7 +130,7 @@ def consume_command(http: Address | None, page: Address | None) -> None:
     the browser.
     """
     settings = read_settings(load_consume)
-    run_consume(settings, http=http, page=None if page is None else _page(page))
+    run_consume(settings, http=http, page=page_of(page))
 
 
 def run_demo(settings: Settings) -> None:
@@ -181,15 +171,6 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
 
     if run(work()):
         fail("stopped by a second signal before the drain was complete", FAILURE)
-
-
-def _page(address: Address) -> ServePage:
-    """Return what serves the page. Ends the process with 2 if it may not be served there, or the extra is missing."""
-    access = read_settings(lambda variables: read_access(address, variables, "RECEIVER_PAGE_TOKEN"))
-    try:
-        return partial(load_extra("receiver.observe.page.views:page", "web"), access)
-    except MissingExtra as error:
-        fail(f"--page {error}", USAGE)
 
 
 def _late(signals: int) -> int:

@@ -23,6 +23,7 @@ from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.named import is_named
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
+from receiver.handler.router import Router
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -182,6 +183,8 @@ def check_handler(handler: OnResult) -> OnResult:
     """Return a handler that was given as an argument. Raises InvalidConfiguration if it is none."""
     if problem := unsuitable(handler):
         raise InvalidConfiguration(f"handler: {problem}")
+    if isinstance(handler, Router):
+        handler.discover()
     return handler
 
 

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import sys
 from datetime import timedelta
-from typing import Final
 
 import click
 
 from orbit.sdk import WorkerRunner
-from orbit.sdk.usercode.named import NotFound, load_named
-from orbit.terminal.durations import Duration
+from orbit.sdk.usercode.django import load_in_project
+from orbit.sdk.usercode.named import NotFound
 from orbit.terminal.examples import examples
-
-_DRAIN: Final = Duration(timedelta(), timedelta(days=1))
+from orbit.terminal.options import drain_option
 
 
 @click.command(
@@ -21,22 +19,22 @@ _DRAIN: Final = Duration(timedelta(), timedelta(days=1))
     epilog=examples("orbit worker shop.worker:runner", "orbit worker shop.worker:runner --drain 2m"),
 )
 @click.argument("runner", metavar="MODULE:RUNNER")
-@click.option(
-    "--drain", type=_DRAIN, default="25s", show_default=True, help="How long started handlers may go on after a signal."
-)
+@drain_option
 def worker(*, runner: str, drain: timedelta) -> None:
-    """Run the handlers of a WorkerRunner until SIGTERM or SIGINT.
+    """Run the tasks of an App or a WorkerRunner until SIGTERM or SIGINT.
 
     MODULE:RUNNER is its name: worker:runner is the variable `runner` in worker.py. The module is searched in the
     current folder too. This needs ORBIT_URL and ORBIT_CREDENTIALS_FILE, and does the same as a program that calls
     runner.main(). But a signal also counts while Python imports your module, even in process 1 of a container.
+
+    With DJANGO_SETTINGS_MODULE, it sets Django up. The App of a Django project is receiver.django:app.
     """
     # The handlers get the same stdout as in a program of their own.
     sys.stdout = sys.__stdout__
     try:
-        found = load_named(runner)
+        found = load_in_project(runner)
     except NotFound as error:
         raise click.UsageError(f"{runner}: {error}") from None
     if not isinstance(found, WorkerRunner):
-        raise click.UsageError(f"{runner}: is not a WorkerRunner")
+        raise click.UsageError(f"{runner}: is not a WorkerRunner or an App")
     raise SystemExit(found.main(drain_s=drain.total_seconds()))

@@ -10,7 +10,7 @@ from typing import Final
 
 COMMANDS: Final = (
     "bind|completion|consume|demo|dismiss|doctor|init|migrate|outbox|prune|quarantine|rebuild-view|replay|reprocess"
-    "|show|status|tail|verify"
+    "|show|status|tail|verify|work"
 )
 _COMMAND: Final = re.compile(rf"(^|[:.] |`|RECEIVER_NAME=\S+ )receiver(?= (?:{COMMANDS})\b)")
 

@@ -24,6 +24,7 @@ from orbit.protocol.http.batch import TaskSubmitted
 from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
+from orbit.protocol.http.permissions import Permissions
 from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.http.schedules import (
     CatchUp,
@@ -174,6 +175,7 @@ __all__ = [
     "OrbitError",
     "Outcome",
     "Overlap",
+    "Permissions",
     "ProtocolMismatch",
     "ProxyError",
     "Queue",

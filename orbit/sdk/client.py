@@ -16,6 +16,7 @@ from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
+from orbit.protocol.http.permissions import Permissions
 from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     CreateSubscription,
@@ -273,6 +274,10 @@ class OrbitClient(ScheduleMethods):
             return await self._http.call(
                 "POST", path, TaskAccepted, operation_key=operation_key, trace=tracing.current()
             )
+
+    async def get_permissions(self) -> Permissions:
+        """Return the permissions of the credential. Safe to repeat."""
+        return await self._http.call("GET", "/v1/permissions", Permissions)
 
     async def list_queues(self) -> QueuePage:
         """Return the queues that the credential is bound to. Safe to repeat."""

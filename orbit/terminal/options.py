@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from orbit.runtime.monitor import Address, parse_address
 from orbit.runtime.settings import SettingsError, clean
+from orbit.terminal.durations import Duration
 
 if TYPE_CHECKING:
     from typing import Never
+
+drain_option: Final = click.option(
+    "--drain",
+    type=Duration(timedelta(), timedelta(days=1)),
+    default="25s",
+    show_default=True,
+    help="How long started tasks may go on after a signal.",
+)
 
 
 class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript

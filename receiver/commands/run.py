@@ -30,6 +30,8 @@ FAILURE: Final = 1
 USAGE: Final = 2
 INTERRUPTED: Final = 130
 
+_SERVICES: Final = frozenset({"consume", "work"})
+
 T = TypeVar("T")
 
 _log: Final = get_logger(__name__)
@@ -40,7 +42,7 @@ log_level_option: Final = click.option(
     show_default=True,
     type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False),
     expose_value=False,
-    callback=lambda context, _, level: configure_logging(level.upper(), prints_data=context.info_name != "consume"),
+    callback=lambda context, _, level: configure_logging(level.upper(), prints_data=context.info_name not in _SERVICES),
     help="The lowest level that is logged.",
 )
 

@@ -20,7 +20,7 @@ from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
-from receiver.handler.router import has_batches
+from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
+    from receiver.handler.function import OnResult
     from receiver.inbox.health import Health
     from receiver.settings import ConsumeSettings
 
@@ -160,9 +161,7 @@ async def consume(
             subscription_id=settings.subscription_id,
             queue_id=settings.credentials.queue_id,
             consumer_name=settings.consumer_name,
-            handler="none"
-            if settings.handler is None
-            else called(settings.handler).__qualname__.removesuffix(".__call__"),
+            handler=_name_in_log(settings.handler),
         )
         try:
             async with while_ready(monitor):
@@ -177,7 +176,7 @@ async def consume(
 
 async def locate(settings: ConsumeSettings) -> ConsumeSettings:
     """Call `located` for a receiver that starts, which waits while Orbit is not available. Safe to cancel."""
-    return await _reach_orbit(partial(located, settings))
+    return await reach_orbit(partial(located, settings))
 
 
 async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> Subscription:
@@ -204,7 +203,7 @@ def check_subscription(subscription: Subscription, *, queue_id: str) -> None:
         )
 
 
-async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
+async def reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
     """Make a call that is safe to repeat. While Orbit or a proxy answers that Orbit is not available, try again."""
     failures = 0
     while True:
@@ -221,13 +220,20 @@ async def _reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(delay_s)
 
 
+def _name_in_log(handler: OnResult | None) -> str:
+    if handler is None:
+        return "none"
+    named = type(handler) if isinstance(handler, Router) else called(handler)
+    return named.__qualname__.removesuffix(".__call__")
+
+
 async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission) -> None:
-    subscription = await _reach_orbit(partial(find_subscription, client, settings))
+    subscription = await reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
-    binding = await _reach_orbit(partial(bind, client, probe.lane, settings, subscription))
+    binding = await reach_orbit(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
     await note_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):

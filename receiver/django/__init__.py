@@ -4,8 +4,22 @@ apps          switches the lending on
 lending       gives Django's ORM the transaction of the event
 config        the receiver's settings from Django's; the only module that works without Django
 management/   `manage.py receiver`
+project       the project's App, `app`, which finds each tasks.py
 outbox        submits a task inside `atomic`
 migrations/   the receiver's tables, which `tables` creates
 """
 
-__all__ = ["outbox"]
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+__all__ = ["app", "outbox"]
+
+if TYPE_CHECKING:
+    from receiver.django.project import app
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the App when it is used, because `config` must work without Django."""
+        if name != "app":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return import_module("receiver.django.project").app

@@ -14,6 +14,7 @@ from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
+from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.handler.call import VARIABLE, load_handler
 from receiver.settings import DSN_VARIABLE
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 APP: Final = "receiver.django"
-MODULE_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
+APP_NAME: Final = "receiver.django:app"
+"""The name of the project's App."""
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 
 _ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
@@ -39,7 +41,7 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
 
     A command that `stores` results is refused if the handler seems to be forgotten, because they would leave no rows.
     """
-    if variables.get(MODULE_VARIABLE) and not _is_running():
+    if variables.get(MODULE_VARIABLE) and not is_running():
         # The handler first, as without the app: its module may prepare the environment, and set Django up itself.
         with suppress(SettingsError):
             load_handler(variables.get(VARIABLE, ""))
@@ -59,9 +61,13 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
             advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
         if stores and named and not ours and not variables.get(VARIABLE):
             raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{APP}" in INSTALLED_APPS')
-    if stores and _is_running() and not variables.get(VARIABLE) and not hasattr(_settings(), VARIABLE):
-        raise SettingsError(VARIABLE, "is not set; name your handler in Django's settings, or set it to None there")
-    return from_running_django(variables, needs_handler=stores)
+    found = from_running_django(variables, needs_handler=stores)
+    if stores and is_running() and not (variables.get(VARIABLE) or VARIABLE in found or hasattr(_settings(), VARIABLE)):
+        raise SettingsError(
+            VARIABLE,
+            "is not set, and no tasks.py has a task; name your handler in Django's settings, or set it to None there",
+        )
+    return found
 
 
 def from_running_django(
@@ -70,9 +76,9 @@ def from_running_django(
     """Return the variables that are not set, and for which Django has settings. Raises SettingsError and InvalidDSN.
 
     `dsn` is that of a caller who does not use the variable. If the caller `needs_handler`, an empty name is refused,
-    because it usually comes from a variable that was forgotten.
+    because it usually comes from a variable that was forgotten, and the default is the project's App if that has tasks.
     """
-    if not _is_running():
+    if not is_running():
         return {}
     advice.program = advice.program or "python manage.py receiver"
     settings, database = _settings(), _database()
@@ -85,6 +91,9 @@ def from_running_django(
     }
     if needs_handler and VARIABLE in found and not found[VARIABLE].strip():
         raise SettingsError(VARIABLE, "is empty; name your handler in Django's settings, or set it to None there")
+    unnamed = needs_handler and not variables.get(VARIABLE) and not hasattr(settings, VARIABLE)
+    if unnamed and import_module(APP).app.handlers:
+        found[VARIABLE] = APP_NAME
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
         return found | {DSN_VARIABLE: dsn_of(database)}
@@ -172,17 +181,23 @@ def rows_of_tests(query: str) -> list[tuple[Any, ...]]:
 
 
 def _connection_of_tests() -> Any:
-    if not _is_running() or not is_test_database(_database()):
+    if not is_running() or not is_test_database(_database()):
         raise TypeError(f"dsn is needed, except in a test of Django with {APP} in INSTALLED_APPS")
     return import_module("django.db").connections[alias()]
 
 
 async def dsn_of_async_tests() -> str:
     """Call `dsn_of_tests` in the thread that has the test's connection. Safe to cancel."""
-    return str(await import_module("asgiref.sync").sync_to_async(dsn_of_tests)()) if _is_running() else dsn_of_tests()
+    return str(await import_module("asgiref.sync").sync_to_async(dsn_of_tests)()) if is_running() else dsn_of_tests()
 
 
-def _is_running() -> bool:
+def is_debug() -> bool:
+    """Return whether this process is a Django project with DEBUG."""
+    return is_running() and bool(_settings().DEBUG)
+
+
+def is_running() -> bool:
+    """Return whether Django is set up, and has this app."""
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     return apps is not None and apps.ready and apps.is_installed(APP)
 

@@ -31,7 +31,10 @@ class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Djan
 def refuse_statements_in_atomic() -> None:
     """Django cannot execute the statement of `outbox.task`, and another connection would not be part of the block."""
     if connections[alias()].in_atomic_block:
-        raise TypeError("inside Django's atomic, call receiver.django.outbox.submit instead of receiver.outbox.task")
+        raise TypeError(
+            "inside Django's atomic, call the task's submit() or receiver.django.outbox.submit; Django cannot execute"
+            " the statement of receiver.outbox.task"
+        )
 
 
 def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> None:
@@ -46,7 +49,7 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
         raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
     if not connection.in_atomic_block and connection.get_autocommit():
         raise NoTransaction(
-            f"outbox.submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
+            f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
     values = {**_INSERT.constants, **row}

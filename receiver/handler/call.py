@@ -73,6 +73,8 @@ def load_handler(name: str) -> OnResult:
         raise SettingsError(VARIABLE, str(error)) from None
     if problem := unsuitable(found):
         raise SettingsError(VARIABLE, problem)
+    if isinstance(found, Router):
+        found.discover()
     return cast("OnResult", found)
 
 

@@ -68,10 +68,14 @@ class Router:
         _check_types(types)
         self._add(types, STATES, None)
 
+    def discover(self) -> None:
+        """Import the modules that add further functions. Only Django's App has any. Raises SettingsError."""
+
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
         call = call_of(transaction)
         call.strict = True
+        self.discover()
         if (function := route(self, event)) is not None:
             await function.run(call, [event])
 

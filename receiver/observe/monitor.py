@@ -20,7 +20,7 @@ from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
@@ -82,6 +82,7 @@ class Monitor:
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
         self._relay = relay
+        self._more_checks: dict[str, Callable[[], str | None]] = {}
         self._unsent = Recent(self._summarise, every_s=COUNT_EVERY_S)
 
     @property
@@ -95,6 +96,10 @@ class Monitor:
         await self._quarantined.close()
         await self._unsent.close()
 
+    def add_check(self, name: str, problem: Callable[[], str | None]) -> None:
+        """Let the readiness depend on another part of the process too. `problem` returns None if all is well."""
+        self._more_checks[name] = problem
+
     async def checks(self) -> dict[str, str | None]:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
@@ -106,6 +111,7 @@ class Monitor:
             "outage": outage and as_typed(outage),
             "handler": None if failure is None else f"your handler fails: {failure}",
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
+            **{name: problem() for name, problem in self._more_checks.items()},
         }
 
     async def ready(self) -> Page:

@@ -31,8 +31,9 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 NOT_EXECUTED: Final = (
-    "outbox.task() only makes a statement, and it was never executed: pass it to execute() of SQLAlchemy or of the"
-    " handler's transaction, with await if that is async. With Django, call receiver.django.outbox.submit"
+    "outbox.task() or statement() made a statement that was never executed: pass it to execute() of SQLAlchemy or of"
+    " the handler's transaction, with await if that is async. With Django, call the task's submit(), or"
+    " receiver.django.outbox.submit"
 )
 
 BEFORE_TASK: Final[set[Callable[[], object]]] = set()
@@ -87,11 +88,15 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
 
     Raises InvalidRequest for a task that Orbit would refuse because of its form.
     """
-    row = row_of(handler, payload, key, options)
+    return statement_of(row_of(handler, payload, key, options))
+
+
+def statement_of(row: dict[str, Any]) -> Insert:
+    """Return the INSERT of a row of `row_of`. Call this directly from the function that the application has called."""
     if (call := CURRENT.get()) is None:
         for check in BEFORE_TASK:
             check()
-    caller = sys._getframe(1)  # noqa: SLF001 - documented
+    caller = sys._getframe(2)  # noqa: SLF001 - documented
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     if call is not None:
         call.at_end.append(partial(request.require, call))

@@ -23,6 +23,7 @@ from orbit.sdk.runner.handlers import (
 )
 from orbit.sdk.runner.outcome import NOT_CALLED, REASONS, Broke, Code, Uncalled, Word, error_of, raised, returned
 from orbit.sdk.runner.threads import Threads
+from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, members
 from orbit.sdk.usercode.forks import leave_child
 from orbit.sdk.usercode.functions import close, is_awaitable, was_awaited
@@ -53,8 +54,13 @@ class Call:
         ended: Callable[[], None],
         clock: Callable[[], float] = lease_clock.now,
         span: Span | None = None,
+        on_error: Callable[[BaseException], object] | None = None,
     ) -> None:
-        """Call the handler at once, within `span`. When it has ended, `ended` is called in the event loop."""
+        """Call the handler at once, within `span`. When it has ended, `ended` is called in the event loop.
+
+        `on_error` gets the handler's exception, for tests.
+        """
+        self._on_error = on_error
         self._handler = handler
         self._payload = payload
         self._context = context
@@ -72,11 +78,12 @@ class Call:
         self._span = span
         if span is not None:
             self._inside.run(span.activate)
+        self._orm_thread = self._inside.run(OrmThread)
         if handler.is_async:
             self._begin(self._call_async())
         else:
             loop = asyncio.get_running_loop()
-            if not threads.run(lambda: self._inside.run(self._call), lambda: self._leave_thread(loop)):
+            if not threads.run(lambda: self._inside.run(self._call_sync), lambda: self._leave_thread(loop)):
                 self._end(NOT_CALLED)
 
     @property
@@ -99,6 +106,10 @@ class Call:
     async def _call_async(self) -> None:
         self._call()
         await self._await_rest()
+
+    def _call_sync(self) -> None:
+        with fresh_connections():
+            self._call()
 
     def _call(self) -> None:
         """Call the function, in the event loop or in a thread. Afterwards, there is an outcome or a rest to await."""
@@ -151,6 +162,8 @@ class Call:
 
     def _raised(self, error: BaseException) -> Word:
         leave_child(self._process, error)
+        if self._on_error is not None:
+            self._on_error(error)
         word = raised(error, self._limits)
         if isinstance(word, Broke) and word.exception is not None:
             (first, *others) = members(error)
@@ -179,6 +192,7 @@ class Call:
     def _end(self, word: Word) -> None:
         leave_child(self._process)
         self.ended_at = self._clock()
+        self._orm_thread.close()
         if self._span is not None:
             self._span.end(error_of(word))
         self.word = word

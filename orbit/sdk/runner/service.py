@@ -2,7 +2,7 @@
 
     runner = WorkerRunner()
 
-    @runner.handler("text.normalize", version="v1", payload_version="v1")
+    @runner.handler("text.normalize")
     def normalize(payload: dict[str, str]) -> dict[str, str]:
         return {"text": payload["text"].strip().upper()}
 
@@ -89,7 +89,7 @@ class WorkerRunner:
         self._begun = False
         self._ended = asyncio.Event()
 
-    def handler(self, handler: str, *, version: str, payload_version: str) -> Callable[[H], H]:
+    def handler(self, handler: str, *, version: str = "v1", payload_version: str = "v1") -> Callable[[H], H]:
         """Register the decorated function for tasks with this handler name and these versions.
 
         The function takes `(payload)` or `(payload, context)`. The JSON payload is converted to the annotated type: a
@@ -98,17 +98,15 @@ class WorkerRunner:
         """
 
         def decorate(function: H) -> H:
-            registered = register(function, handler, version, payload_version)
-            if registered.capability in self._handlers:
-                raise InvalidConfiguration(
-                    f"handler {handler}: version {version} with payload version {payload_version} is already registered"
-                )
-            if self._begun:
-                raise InvalidConfiguration(f"handler {handler}: register it before the runner is started")
-            self._handlers[registered.capability] = registered
+            self._register(register(function, handler, version, payload_version))
             return function
 
         return decorate
+
+    @property
+    def handlers(self) -> Mapping[Capability, RegisteredHandler]:
+        """The registered handlers, by name and versions."""
+        return self._handlers
 
     @property
     def counts(self) -> RunnerCounts:
@@ -126,12 +124,17 @@ class WorkerRunner:
         return self.health.healthy
 
     @property
-    def closing_line(self) -> str:
-        """The line that `main` prints at the end. `worker_drained` is false if any attempt has an open outcome."""
+    def drained(self) -> bool:
+        """Whether the worker has ended, and no attempt has an open outcome."""
         counts = self.counts
-        drained = self._drained and counts.started == counts.confirmed and counts.running == 0
+        return self._drained and counts.started == counts.confirmed and counts.running == 0
+
+    @property
+    def closing_line(self) -> str:
+        """The line that `main` prints at the end."""
+        counts = self.counts
         return (
-            f"worker_drained={str(drained).lower()} started={counts.started} confirmed={counts.confirmed}"
+            f"worker_drained={str(self.drained).lower()} started={counts.started} confirmed={counts.confirmed}"
             f" running={counts.running}"
         )
 
@@ -169,7 +172,7 @@ class WorkerRunner:
         """
         if self._begun:
             raise RuntimeError("run() of a WorkerRunner can only be called once")
-        if not self._handlers:
+        if not self.handlers:
             raise InvalidConfiguration("register a handler before you start the runner")
         wants_details()
         separate_loops()
@@ -228,7 +231,7 @@ class WorkerRunner:
     async def serve(self, client: OrbitClient, *, drain_s: float = DRAIN_S) -> RunnerCounts:
         """Call `run`. The first SIGTERM or SIGINT starts a drain, the second one a halt. Only in the main thread."""
         with shutdown_signals() as shutdown:
-            return await self._serve(client, shutdown, drain_s)
+            return await self.run_until(client, shutdown, drain_s)
 
     def main(self, variables: Mapping[str, str] | None = None, *, drain_s: float = DRAIN_S) -> int:
         """Run as a whole program, with ORBIT_URL and ORBIT_CREDENTIALS_FILE, signal handlers, and logs on stderr.
@@ -260,7 +263,7 @@ class WorkerRunner:
         with shutdown_signals(drain_s + HARD_STOP_S, late) as shutdown:
             async with OrbitClient.from_environment(variables, limits=self._limits) as client:
                 try:
-                    await self._serve(client, shutdown, drain_s)
+                    await self.run_until(client, shutdown, drain_s)
                 except InvalidConfiguration:
                     raise
                 except OrbitError as error:
@@ -269,7 +272,8 @@ class WorkerRunner:
             shutdown.end_within(drain_s)
             return self._close()
 
-    async def _serve(self, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
+    async def run_until(self, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
+        """Call `serve` for a command that has its own signal handlers. Safe to cancel, like `run`."""
         running = asyncio.create_task(self.run(client), name="orbit-runner")
         asked = [
             asyncio.create_task(shutdown.drain.wait(), name="orbit-runner-drain-signal"),
@@ -277,8 +281,9 @@ class WorkerRunner:
         ]
         try:
             await asyncio.wait([running, asked[0]], return_when=asyncio.FIRST_COMPLETED)
-            if shutdown.first is not None:
-                _log.info("worker: received %s; draining for at most %.0f s", shutdown.first.name, drain_s)
+            if shutdown.drain.is_set():
+                if shutdown.first is not None:
+                    _log.info("worker: received %s; draining for at most %.0f s", shutdown.first.name, drain_s)
                 self._shorten(drain_s)
                 await asyncio.wait([running, asked[1]], return_when=asyncio.FIRST_COMPLETED)
             if shutdown.hard.is_set():
@@ -289,6 +294,17 @@ class WorkerRunner:
             for task in (running, *asked):
                 task.cancel()
             await asyncio.wait([running, *asked])
+
+    def _register(self, registered: RegisteredHandler) -> None:
+        of = registered.capability
+        if of in self._handlers:
+            raise InvalidConfiguration(
+                f"handler {of.handler}: version {of.handler_version} with payload version {of.payload_version} is"
+                " already registered"
+            )
+        if self._begun:
+            raise InvalidConfiguration(f"handler {of.handler}: register it before the runner is started")
+        self._handlers[of] = registered
 
     def _close(self) -> int:
         """Print the closing line once. Return the exit code of `main`."""

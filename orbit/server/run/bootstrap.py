@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.pool import LanePool
+from orbit.protocol.http.permissions import GRANTED_BY, Permission
 from orbit.protocol.json.values import Secret, parse_name
 from orbit.protocol.limits import Limits
 from orbit.runtime.process.loop import run
 from orbit.server.records.migrate import check_schema
 from orbit.server.services import credentials, names
-from orbit.server.services.access import Permission
 from orbit.server.services.credentials import Credential, Scope
 
 if TYPE_CHECKING:
@@ -26,11 +26,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _ALWAYS: Final = (Permission.TASKS_SUBMIT, Permission.TASKS_READ, Permission.TASKS_CANCEL)
-_EVENTS: Final = (Permission.EVENTS_READ, Permission.EVENTS_CONSUME, Permission.EVENTS_MANAGE)
-_QUEUES: Final = (Permission.QUEUES_MANAGE,)
-_SCHEDULES: Final = (Permission.SCHEDULES_MANAGE,)
-_TASKS: Final = (Permission.TASKS_MANAGE,)
-_WORKERS: Final = (Permission.WORKERS_CONNECT, Permission.WORKERS_CONSUME)
 
 
 def bootstrap(
@@ -64,14 +59,14 @@ def bootstrap(
         "environment": parse_name(environment, "environment"),
         "queue": parse_name(queue, "queue"),
     }
-    access = (
-        *_ALWAYS,
-        *(_EVENTS if event_access else ()),
-        *(_WORKERS if worker_access else ()),
-        *(_QUEUES if queue_access else ()),
-        *(_TASKS if task_access else ()),
-        *(_SCHEDULES if schedule_access else ()),
-    )
+    options = {
+        "--event-access": event_access,
+        "--worker-access": worker_access,
+        "--queue-access": queue_access,
+        "--task-access": task_access,
+        "--schedule-access": schedule_access,
+    }
+    access = (*_ALWAYS, *(one for option, wanted in options.items() if wanted for one in GRANTED_BY[option]))
     chosen = list(dict.fromkeys(permissions or access))
     return run(_bootstrap(target, given, chosen, create_names=create_names))
 

@@ -13,12 +13,12 @@ import click
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.permissions import Permission
 from orbit.runtime.output import OutputFailed, write_lines
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.runtime.settings import SettingsError
 from orbit.server.records.migrate import MigrationError, UnknownSchema
 from orbit.server.run.startup import UnfitServer
-from orbit.server.services.access import Permission
 from orbit.server.services.credentials import AlreadyRevoked, UnknownCredential
 from orbit.server.services.names import UnknownName
 

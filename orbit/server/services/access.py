@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
+from orbit.protocol.http.permissions import Permission, with_option
 from orbit.protocol.json.values import Secret
 from orbit.server.records import audit, credentials, queues
 
@@ -23,22 +23,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.limits import Limits
     from orbit.server.reads import GroupedReads
-
-
-class Permission(StrEnum):
-    """The permissions of a credential. They are only for the credential's queue."""
-
-    TASKS_SUBMIT = "tasks:submit"
-    TASKS_READ = "tasks:read"
-    TASKS_CANCEL = "tasks:cancel"
-    TASKS_MANAGE = "tasks:manage"
-    EVENTS_READ = "events:read"
-    EVENTS_CONSUME = "events:consume"
-    EVENTS_MANAGE = "events:manage"
-    WORKERS_CONNECT = "workers:connect"
-    WORKERS_CONSUME = "workers:consume"
-    QUEUES_MANAGE = "queues:manage"
-    SCHEDULES_MANAGE = "schedules:manage"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +82,8 @@ def unauthenticated() -> ApiError:
 def require(caller: Caller, permission: Permission) -> None:
     """Raise ApiError PERMISSION_DENIED unless the credential has the permission."""
     if permission.value not in caller.permissions:
-        raise ApiError(ErrorCode.PERMISSION_DENIED, f"the credential does not have the permission {permission.value}")
+        reason = f"the credential does not have the permission {with_option(permission)}"
+        raise ApiError(ErrorCode.PERMISSION_DENIED, reason)
 
 
 def reach(caller: Caller, *, namespace_id: str, application_id: str, queue_id: str, what: str) -> None:

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec import UNSET
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
 from orbit.protocol.json.values import format_time, new_id, parse_counter, parse_id, parse_time
 from orbit.server.records import replay as sql
 from orbit.server.records.ledger import INSERT_ACKED
-from orbit.server.services.access import Permission, require
+from orbit.server.services.access import require
 from orbit.server.services.events.subscriptions import load
 from orbit.server.services.responses import fitting
 

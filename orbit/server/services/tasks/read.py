@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import UNSET
 
 from orbit.protocol.errors import ApiError
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import OVER, Task, TaskOutline, TaskRetryPolicy, TaskState
 from orbit.protocol.json.values import format_time
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
-from orbit.server.services.access import Caller, Permission, not_found, reach
+from orbit.server.services.access import Caller, not_found, reach
 from orbit.server.services.responses import fitting, named, shown
 from orbit.server.wake import task_key
 

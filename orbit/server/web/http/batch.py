@@ -24,10 +24,10 @@ from orbit.protocol.http.batch import (
     TaskSubmitted,
 )
 from orbit.protocol.http.convert import convert
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.trace import TraceContext
 from orbit.server.offload import offload
-from orbit.server.services.access import Permission
 from orbit.server.services.tasks import read, submit
 from orbit.server.web.errors import Refusals
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint

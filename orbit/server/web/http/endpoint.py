@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import to_json
 from orbit.protocol.json.values import new_id, parse_id, parse_key, parse_name
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
-from orbit.server.services.access import Caller, Permission, require
+from orbit.server.services.access import Caller, require
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import error_response, json_response, refusal
 from orbit.server.web.http import body

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
 from orbit.protocol.json.values import parse_id, parse_time
-from orbit.server.services.access import Permission
 from orbit.server.services.events import replay
 from orbit.server.web.http.endpoint import Endpoint, Query
 

@@ -10,6 +10,7 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
+from orbit.protocol.http.permissions import Permission, Permissions
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -29,7 +30,6 @@ from orbit.protocol.http.tasks import (
 )
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues
-from orbit.server.services.access import Permission
 from orbit.server.services.events import acknowledged, administration, failures, subscriptions
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
@@ -56,8 +56,21 @@ async def _list_deliveries(call: Call) -> Answer:
     return Answer(page)
 
 
+async def _permissions(call: Call) -> Permissions:
+    return Permissions(permissions=sorted(call.caller.permissions))
+
+
 ENDPOINTS: Final = (
     *TASKS,
+    Endpoint(
+        method="GET",
+        path="/v1/permissions",
+        name="getPermissions",
+        summary="List the permissions of the credential.",
+        permission=None,
+        handler=_permissions,
+        response=Permissions,
+    ),
     Endpoint(
         method="GET",
         path="/v1/queues",

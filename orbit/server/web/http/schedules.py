@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.schedules import (
     DeclareSchedule,
     Schedule,
@@ -15,7 +16,6 @@ from orbit.protocol.http.schedules import (
 )
 from orbit.protocol.http.tasks import TaskAccepted
 from orbit.protocol.json.values import parse_name
-from orbit.server.services.access import Permission
 from orbit.server.services.schedules import manage
 from orbit.server.web.http.endpoint import NAME_PATTERN, Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import paging, place

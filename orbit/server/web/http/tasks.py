@@ -7,6 +7,7 @@ from typing import Final
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import (
     CancelTask,
     ResolveTask,
@@ -21,7 +22,6 @@ from orbit.protocol.json.values import parse_counter, parse_key
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
-from orbit.server.services.access import Permission
 from orbit.server.services.tasks import cancel, history, listing, read, recovery, submit
 from orbit.server.web.http.batch import BATCH
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query

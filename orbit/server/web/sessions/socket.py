@@ -38,11 +38,12 @@ from starlette import websockets
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, log_fields
 from orbit.protocol.errors import ApiError, ErrorCode, ProtocolError
 from orbit.protocol.events import frames as event_frames
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.json.values import new_id
 from orbit.protocol.session.machine import Hello, Invalid, Requested, ServerSession
 from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
-from orbit.server.services.access import Permission, require
+from orbit.server.services.access import require
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import refusal, refuse
 from orbit.server.web.sessions.consumer import Consumer

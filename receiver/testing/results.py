@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from orbit.sdk import SubmitTask
     from receiver.handler.call import OnResult
 
-__all__ = ["HandlerWarning", "Outcome", "Submitted", "apply", "apply_sync", "make_event", "submitted", "submitted_sync"]
-
 QUEUE_ID: Final = "1" * 32
 
 _TYPES: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}

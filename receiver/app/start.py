@@ -1,0 +1,97 @@
+"""What `receiver work` settles with Orbit before it takes any work: permissions, subscription and schedules."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING, Final
+
+from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.patterns import in_words
+from orbit.protocol.http.permissions import Permission, with_option
+from orbit.runtime.logs import get_logger
+from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
+from orbit.terminal.lines import printable
+from receiver.setup.binding import unless_older
+from receiver.setup.subscribe import located, subscribe
+
+if TYPE_CHECKING:
+    from receiver.app.definition import App
+    from receiver.settings import ConsumeSettings
+
+_ALWAYS: Final = (
+    Permission.TASKS_SUBMIT,
+    Permission.WORKERS_CONNECT,
+    Permission.WORKERS_CONSUME,
+    Permission.EVENTS_READ,
+    Permission.EVENTS_CONSUME,
+)
+
+_log: Final = get_logger(__name__)
+
+
+async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
+    """Check the permissions, and return the settings with their subscription. Safe to cancel and to repeat.
+
+    A subscription is only created if the queue has none. Beside another one, a mistyped RECEIVER_NAME would get every
+    result a second time. Raises OrbitError, and InvalidConfiguration.
+    """
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        granted = await _granted(client)
+        visible = not settings.subscription_id and Permission.EVENTS_READ in granted
+        first = visible and not (await client.list_subscriptions()).subscriptions
+    needed = [
+        *_ALWAYS,
+        *([Permission.EVENTS_MANAGE] if first else []),
+        *([Permission.SCHEDULES_MANAGE] if any(task.schedule for task in app.tasks) else []),
+    ]
+    if lacking := [with_option(one) for one in needed if one not in granted]:
+        raise InvalidConfiguration(
+            f"the credential lacks {', '.join(lacking)}; make a new one with `orbit-admin credentials create`, and add"
+            " these options"
+        )
+    if not first:
+        return await located(settings)
+    subscription_id = (await subscribe(settings)).subscription_id
+    _log.info("subscription created", subscription_id=subscription_id)
+    return dataclasses.replace(settings, subscription_id=subscription_id)
+
+
+async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
+    """Declare the app's schedules, and warn of those that have left its code. Safe to cancel and to repeat.
+
+    None is deleted, because an older or newer version of the app may be running too. Raises OrbitError.
+    """
+    wanted = {task.name: task.schedule for task in app.tasks if task.schedule}
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        for name, schedule in wanted.items():
+            try:
+                await client.schedule(**schedule)
+            except InvalidRequest as error:
+                raise InvalidConfiguration(f"the schedule of {name}: {error}") from None
+            except HTTPError as error:
+                if error.code != ErrorCode.INVALID_ARGUMENT:
+                    raise
+                reason = printable(in_words(error.message or ""))
+                raise InvalidConfiguration(f"the schedule of {name}: {reason}") from None
+            _log.info("schedule declared", name=name)
+        if wanted or Permission.SCHEDULES_MANAGE in await _granted(client, if_unknown=frozenset()):
+            await _warn_of_others(client, set(wanted))
+
+
+async def _warn_of_others(client: OrbitClient, declared: set[str]) -> None:
+    after = None
+    while True:
+        page = await client.list_schedules(after=after)
+        for one in page.schedules:
+            # An app names a schedule as its task. Others were made by hand, or by another program.
+            if one.name == one.handler and one.name not in declared and not one.paused:
+                todo = f"if it is no longer wanted, run: orbit schedule delete {one.name}"
+                _log.warning("schedule not in the code", name=one.name, todo=todo)
+        if not (after := page.next or None):
+            return
+
+
+async def _granted(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
+    """An older node does not tell. It then refuses the first call that lacks a permission."""
+    found = await unless_older(client.get_permissions())
+    return if_unknown if found is None else frozenset(found.permissions)

@@ -1,0 +1,173 @@
+"""`receiver work`: an app's worker, receiver and relay in one process."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shlex
+import sys
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from orbit.protocol.worker.frames import CAPACITY_MAX
+from orbit.runtime.extras import MissingExtra
+from orbit.runtime.extras import load as load_extra
+from orbit.runtime.garbage import collect_less_often
+from orbit.runtime.logs import get_logger
+from orbit.runtime.process import systemd
+from orbit.runtime.records import DETAILS_VARIABLE
+from orbit.runtime.settings import SettingsError
+from orbit.runtime.shutdown import shutdown_signals
+from orbit.sdk.runner.service import HARD_STOP_S
+from orbit.sdk.usercode.django import load_in_project
+from orbit.sdk.usercode.named import NotFound, is_named
+from orbit.terminal.examples import examples
+from orbit.terminal.options import drain_option
+from receiver.app.definition import App
+from receiver.app.start import declare_schedules, subscribed
+from receiver.app.worker import working
+from receiver.commands.errors import log_end
+from receiver.commands.run import FAILURE, USAGE, fail, log_level_option, read_settings, run, say
+from receiver.commands.serving import page_of, serving_options
+from receiver.consume.run import DRAIN_S, consume, reach_orbit
+from receiver.django.config import APP_NAME, from_django, is_debug, is_running
+from receiver.handler.call import VARIABLE
+from receiver.settings import load_consume, warn_of_exposure
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+    from datetime import timedelta
+
+    from orbit.runtime.monitor import Address
+    from receiver.consume.run import ServePage
+    from receiver.observe.monitor import Monitor
+    from receiver.settings import ConsumeSettings
+
+_log: Final = get_logger(__name__)
+
+
+@click.command(epilog=examples("receiver work shop:app", "python manage.py receiver work --reload"))
+@click.argument("name", metavar="[MODULE:APP]", required=False)
+@click.option(
+    "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
+)
+@click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
+@drain_option
+@serving_options
+@log_level_option
+def work(
+    *,
+    name: str | None,
+    concurrency: int | None,
+    reload: bool,
+    drain: timedelta,
+    http: Address | None,
+    page: Address | None,
+) -> None:
+    """Run an App's tasks and store their results, until SIGTERM or SIGINT.
+
+    MODULE:APP is its name, by default RECEIVER_HANDLER. In a Django project, leave it out: the tasks are those in each
+    app's tasks.py. This subscribes to the results if the queue has no subscription, and declares the schedules.
+
+    After the signal, running tasks and transactions may finish. A second signal stops them at once.
+    """
+    drain_s = drain.total_seconds()
+    if reload:
+        _run_with_reload(drain_s)
+        return
+    os.environ.update(read_settings(partial(from_django, stores=False)))
+    os.environ[VARIABLE] = read_settings(partial(_app_name, name))
+    if is_debug():
+        os.environ.setdefault(DETAILS_VARIABLE, "1")
+    settings = read_settings(load_consume)
+    app = settings.handler
+    assert isinstance(app, App)
+    if not app.handlers:
+        fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
+    app.concurrency = concurrency or app.concurrency
+    collect_less_often()
+    warn_of_exposure(settings.dsn)
+    if not run(_work(app, settings, drain_s, http, page_of(page))):
+        fail("stopped before the drain was complete", FAILURE)
+
+
+def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
+    """Return the name of the app, after importing it. Raises SettingsError."""
+    handler = variables.get(VARIABLE)
+    name = given or handler or (APP_NAME if is_running() else None)
+    if name is None:
+        raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
+    try:
+        app = load_in_project(name)
+    except NotFound as error:
+        raise SettingsError(name, str(error)) from None
+    # `receiver replay` would otherwise store the app's results with a handler that does not know them.
+    if handler and not (isinstance(app, App) and is_named(app, handler)):
+        raise SettingsError(VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)')
+    if not isinstance(app, App):
+        raise SettingsError(name, "is not an App")
+    return name
+
+
+async def _work(
+    app: App, settings: ConsumeSettings, drain_s: float, http: Address | None, page: ServePage | None
+) -> bool:
+    """Run both sides, and return whether they have drained completely."""
+    began = False
+
+    async def find() -> None:
+        nonlocal settings
+        settings = await reach_orbit(partial(subscribed, app, settings))
+
+    @asynccontextmanager
+    async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
+        # Only now, so that a process with wrong settings neither changes a schedule nor takes a task.
+        nonlocal began
+        if not await shutdown.unless(reach_orbit(partial(declare_schedules, app, settings))):
+            yield
+            return
+        began = True
+        monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
+        _log.info("working", tasks=len(app.handlers), concurrency=app.concurrency)
+        async with working(app, settings, shutdown, drain_s), systemd.watched(shutdown.drain):
+            yield
+
+    with shutdown_signals(max(DRAIN_S, drain_s + HARD_STOP_S), _late) as shutdown:
+        try:
+            if await shutdown.unless(find()):
+                await consume(settings, shutdown, http=http, page=page, while_ready=while_ready)
+        except Exception as error:
+            log_end(error, settings.subscription_id)
+            raise
+        if began:
+            say(app.closing_line)
+        return not shutdown.hard.is_set() and (app.drained or not began)
+
+
+def _late(signals: int) -> int:
+    """End the process although something still runs. Orbit decides about the attempts when their leases end."""
+    _log.warning("stopped before the drain was complete", signals=signals)
+    return FAILURE
+
+
+def _run_with_reload(drain_s: float) -> None:
+    """Run this command as a child, and replace that after each change. Django's own reloader would not drain it."""
+    try:
+        run_process = load_extra("watchfiles:run_process", "reload")
+    except MissingExtra as error:
+        fail(f"--reload {error}", USAGE)
+    os.environ.setdefault(DETAILS_VARIABLE, "1")
+    logging.getLogger("watchfiles").setLevel(logging.ERROR)  # it warns of every ordinary stop
+    with suppress(KeyboardInterrupt):
+        run_process(
+            ".",
+            target=shlex.join([sys.executable, *(one for one in sys.orig_argv[1:] if one != "--reload")]),
+            target_type="command",
+            watch_filter=load_extra("watchfiles:PythonFilter")(),
+            callback=lambda changes: _log.info("reloading", file=min(path for _, path in changes)),
+            sigint_timeout=max(DRAIN_S, drain_s + HARD_STOP_S),
+            ignore_permission_denied=True,
+        )

@@ -1,0 +1,151 @@
+"""Test the whole way from an application's transaction to its results: `run_tasks_sync(app)`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from orbit.mysql.dsn import DSN
+from orbit.mysql.lane import Lane
+from orbit.mysql.transaction import Transaction
+from orbit.protocol.http.tasks import RecoverySafety
+from orbit.protocol.json import strict
+from orbit.protocol.json.values import new_id
+from orbit.protocol.limits import Limits
+from orbit.protocol.worker.attempt import Outcome
+from orbit.protocol.worker.frames import Capability
+from orbit.sdk import TaskContext
+from orbit.sdk.greenlets import separate_loops
+from orbit.sdk.runner.call import Call
+from orbit.sdk.runner.outcome import judge
+from orbit.sdk.runner.threads import Threads
+from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.inbox.access import Rows, sql
+from receiver.inbox.store import CALL_S
+from receiver.outbox.claims import MARK_SUBMITTED
+from receiver.outbox.request import task_in
+from receiver.settings import DEFAULT_NAME
+from receiver.testing.results import QUEUE_ID, apply, make_event
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from orbit.sdk import SubmitTask
+    from orbit.sdk.runner.handlers import RegisteredHandler
+    from orbit.sdk.runner.outcome import Report
+    from receiver.app.definition import App
+
+_LIMITS: Final = Limits()
+_WAITING: Final = sql(
+    "SELECT operation_key, queue_id, request FROM receiver_outbox WHERE state = 'waiting'"
+    " ORDER BY due_at, operation_key LIMIT 100000"
+)
+
+
+class TaskFailed(Exception):
+    """A task has not succeeded, and has no exception of its own that a test could get."""
+
+
+async def run_tasks(
+    app: App, *, dsn: str | None = None, name: str = DEFAULT_NAME, raise_errors: bool = True
+) -> list[Event]:
+    """Run the tasks that wait in the outbox, one by one, and store each result as `apply` does. Return the results.
+
+    Tasks that these submit run too. Delays are not waited for, but a new task with a delay is left for the next call,
+    so that a task that submits itself again comes to an end.
+
+    A task's exception is raised here. With `raise_errors=False`, the task gets its further attempts at once instead,
+    and ends as it would in Orbit, so that `on_failure` is called. The only default of `dsn` is Django's test database.
+    Safe to cancel, but a task's thread goes on.
+    """
+    separate_loops()
+    app.discover()
+    dsn = dsn or await dsn_of_async_tests()
+    events: list[Event] = []
+    async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
+        while tasks := await _waiting(lane, delayed=not events):
+            for key, queue_id, task in tasks:
+                handler = _handler_of(app, task)
+                task_id = new_id()
+                values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id]}
+                mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
+                await lane.run(mark, budget_s=CALL_S)
+                ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
+                about = {"key": key, "handler": task.handler, "labels": task.labels or None}
+                events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
+                await apply(app, events[-1], dsn=dsn, name=name)
+    return events
+
+
+def run_tasks_sync(
+    app: App, *, dsn: str | None = None, name: str = DEFAULT_NAME, raise_errors: bool = True
+) -> list[Event]:
+    """`run_tasks` for a test that is not async."""
+    app.discover()  # here, because an import may use Django's ORM
+    return asyncio.run(run_tasks(app, dsn=dsn or dsn_of_tests(), name=name, raise_errors=raise_errors))
+
+
+async def _waiting(lane: Lane, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
+    rows = await Rows(lane, {}, CALL_S).fetch(_WAITING)
+    tasks = [(key, queue_id, task_in(request, queue_id)) for key, queue_id, request in rows]
+    return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
+
+
+def _handler_of(app: App, task: SubmitTask) -> RegisteredHandler:
+    version, payload_version = task.handler_version, task.payload_version
+    wanted = Capability(handler=task.handler, handler_version=version, payload_version=payload_version)
+    if wanted not in app.handlers:
+        raise TaskFailed(f"the app has no task {task.handler} with the versions {version} and {payload_version}")
+    return app.handlers[wanted]
+
+
+async def _run(
+    handler: RegisteredHandler, task: SubmitTask, key: str, task_id: str, *, raise_errors: bool
+) -> dict[str, object]:
+    """Make a task's attempts, and return the members of its result. A test compares these rules with Orbit's."""
+    uncertain, most = False, task.retry.max_attempts
+    for number in range(1, most + 1):
+        context = TaskContext(
+            task_id=task_id,
+            attempt_id=new_id(),
+            attempt_number=number,
+            max_attempts=most,
+            deadline=time.monotonic() + task.retry.attempt_timeout_ms / 1000,
+            effect_uncertain=uncertain,
+            concurrency_key=task.concurrency_key or None,
+            key=key,
+            labels=task.labels or {},
+        )
+        report, errors = await _attempt(handler, task, context)
+        result = None if report.result is None else msgspec.Raw(report.result.encode())
+        if report.outcome is Outcome.SUCCEEDED:
+            return {"result": result}
+        if raise_errors:
+            if errors and isinstance(errors[0], Exception):  # any other would end the test run
+                raise errors[0]
+            raise TaskFailed(f"{task.handler} ended with {report.error_code}: {report.result}")
+        unknown = report.outcome is Outcome.UNKNOWN
+        uncertain = uncertain or unknown
+        if not (task.recovery_safety is RecoverySafety.IDEMPOTENT if unknown else report.retryable):
+            break
+    if uncertain:
+        return {"state": "NEEDS_REVIEW", "error_code": report.error_code, "effect_uncertain": True}
+    return {"state": "FAILED", "error_code": report.error_code, "result": result}
+
+
+async def _attempt(
+    handler: RegisteredHandler, task: SubmitTask, context: TaskContext
+) -> tuple[Report, list[BaseException]]:
+    """Call the function as a worker does. Return its report, and its exception if it has raised one."""
+    ended, threads = asyncio.Event(), Threads(1)
+    errors: list[BaseException] = []
+    payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
+    try:
+        call = Call(handler, payload, context, threads=threads, limits=_LIMITS, ended=ended.set, on_error=errors.append)
+        await ended.wait()
+    finally:
+        threads.close()
+    return judge(call.word, None, asked=False), errors
