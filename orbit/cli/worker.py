@@ -21,13 +21,14 @@ from orbit.terminal.options import drain_option
 @click.argument("runner", metavar="MODULE:RUNNER")
 @drain_option
 def worker(*, runner: str, drain: timedelta) -> None:
-    """Run the tasks of an App or a WorkerRunner until SIGTERM or SIGINT.
+    """Run the handlers of a WorkerRunner until SIGTERM or SIGINT.
 
     MODULE:RUNNER is its name: worker:runner is the variable `runner` in worker.py. The module is searched in the
     current folder too. This needs ORBIT_URL and ORBIT_CREDENTIALS_FILE, and does the same as a program that calls
     runner.main(). But a signal also counts while Python imports your module, even in process 1 of a container.
 
-    With DJANGO_SETTINGS_MODULE, it sets Django up. The App of a Django project is receiver.django:app.
+    An App is a WorkerRunner too; that of a Django project is receiver.django:app. With DJANGO_SETTINGS_MODULE, this
+    sets Django up.
     """
     # The handlers get the same stdout as in a program of their own.
     sys.stdout = sys.__stdout__

@@ -21,6 +21,7 @@ from typing import Any, Final, Never, TextIO, TypeAlias, cast
 
 import msgspec
 import structlog
+from structlog.dev import ConsoleRenderer
 
 from orbit.runtime.advice import as_typed
 from orbit.runtime.exceptions import is_a
@@ -121,9 +122,9 @@ def configure_logging(
         _drop_bodies,
     ]
     renderer: list[Any] = [structlog.processors.EventRenamer("message"), _lead]
-    renderer.append(_as_json if as_json else structlog.dev.ConsoleRenderer(colors=False, event_key="message"))
+    renderer.append(_as_json if as_json else partial(_as_text, ConsoleRenderer(colors=False, event_key="message")))
     formatter = structlog.stdlib.ProcessorFormatter(
-        foreign_pre_chain=[*common, _first_line],
+        foreign_pre_chain=[_with_traceback, *common, _first_line],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderer],
     )
     handler.setFormatter(formatter)
@@ -292,6 +293,20 @@ def _as_json(_logger: Any, _method: str, record: _Record) -> str:
         return msgspec.json.encode(record).decode()
     except (UnicodeEncodeError, msgspec.MsgspecError):  # half of a surrogate pair, or a number of many digits
         return json.dumps(record)
+
+
+def _as_text(render: ConsoleRenderer, logger: Any, method: str, record: _Record) -> str:
+    """At a terminal, a traceback has lines of its own. They are indented, so that none looks like a record."""
+    trace = record.pop("traceback", None)
+    line = render(logger, method, record)
+    return f"{line}\n{trace}".replace("\n", "\n    ") if trace else line
+
+
+def _with_traceback(_logger: Any, _method: str, record: _Record) -> _Record:
+    """Workers log without structlog. They only give a record a traceback if logs may have one."""
+    if trace := getattr(record.get("_record"), "orbit_traceback", None):
+        record["traceback"] = trace
+    return record
 
 
 def _lead(_logger: Any, _method: str, record: _Record) -> _Record:

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
     from orbit.protocol.worker.frames import Capability
-    from orbit.sdk import CatchUp, Overlap
+    from orbit.sdk import CatchUp, OrbitClient, Overlap, RunnerCounts
     from orbit.sdk.runner.handlers import RegisteredHandler
 
 T = TypeVar("T")
@@ -49,7 +49,6 @@ R = TypeVar("R")
 P = ParamSpec("P")
 V = TypeVar("V")
 F = TypeVar("F")
-G = TypeVar("G", bound="Callable[..., object]")
 
 _TIMES: Final = ("cron", "every_s")
 _OF_SCHEDULE: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap", "payload")
@@ -126,7 +125,7 @@ class Task(Generic[T, R, F]):
         self._app.on(self.name, state="SUCCEEDED")(routed)
         return function
 
-    def on_failure(self, function: G, /) -> G:
+    def on_failure(self, function: Callable[[Any, Event], V], /) -> Callable[[Any, Event], V]:
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
         return self._app.on(self.name, state=set(STATES) - {"SUCCEEDED"})(function)
 
@@ -145,9 +144,10 @@ class Task(Generic[T, R, F]):
             pass  # the outbox names the part that has no JSON
 
     def _schedule(self, options: TaskOptions) -> dict[str, Any] | None:
-        if not options.keys() & set(_OF_SCHEDULE):
-            return None
-        if sum(options.get(name) is not None for name in _TIMES) != 1:
+        times = [options.get(name) for name in _TIMES if name in options]
+        if not options.keys() & set(_OF_SCHEDULE) or (times and all(one is None for one in times)):
+            return None  # `cron=settings.NIGHTLY` can switch it off
+        if sum(one is not None for one in times) != 1:
             raise InvalidConfiguration(f"task {self.name}: a schedule needs either cron or every_s")
         if refused := options.keys() & {"queue_id", "not_before"}:
             raise InvalidConfiguration(f"task {self.name}: a schedule cannot have {min(refused)}")
@@ -229,6 +229,12 @@ class App(Router, WorkerRunner):
             return task
 
         return typing.cast("_Decorator", define)
+
+    async def run(self, client: OrbitClient) -> RunnerCounts:
+        """Run the tasks, as any WorkerRunner does. Their results need a receiver."""
+        if not self.handlers:
+            raise InvalidConfiguration("the app has no tasks; define them with @app.task, with Django in a tasks.py")
+        return await super().run(client)
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task in the transaction that is open. Only Django knows which one that is."""

@@ -37,7 +37,7 @@ async def working(runner: WorkerRunner, settings: Settings, shutdown: Shutdown, 
         for future, event in ((drain, own.drain), (hard, own.hard)):
             asyncio.wrap_future(future).add_done_callback(lambda _, event=event: event.set())  # type: ignore[misc]
         async with OrbitClient(settings.url, settings.credentials) as client:
-            await runner.run_until(client, own, drain_s)
+            await runner._serve(client, own, drain_s)  # noqa: SLF001 - `serve`, but the signals are the receiver's
 
     def in_thread() -> None:
         try:

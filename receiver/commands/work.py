@@ -67,12 +67,12 @@ def work(
     http: Address | None,
     page: Address | None,
 ) -> None:
-    """Run an App's tasks and store their results, until SIGTERM or SIGINT.
+    """Run an App's tasks, and store their results.
 
     MODULE:APP is its name, by default RECEIVER_HANDLER. In a Django project, leave it out: the tasks are those in each
     app's tasks.py. This subscribes to the results if the queue has no subscription, and declares the schedules.
 
-    After the signal, running tasks and transactions may finish. A second signal stops them at once.
+    After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
     """
     drain_s = drain.total_seconds()
     if reload:

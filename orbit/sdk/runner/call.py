@@ -178,6 +178,7 @@ class Call:
                 line_of(error),
                 NO_CODE if is_a(first, WorkerFailure, WorkerCancelled) and not others else "",
                 error=error,
+                orbit_traceback=trace,
                 # Indented, so that no line of a message looks like a record of the log.
                 exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
             )

@@ -104,11 +104,6 @@ class WorkerRunner:
         return decorate
 
     @property
-    def handlers(self) -> Mapping[Capability, RegisteredHandler]:
-        """The registered handlers, by name and versions."""
-        return self._handlers
-
-    @property
     def counts(self) -> RunnerCounts:
         """The current counts of all attempts so far. They are always exact."""
         return RunnerCounts() if self._attempts is None else self._attempts.counts
@@ -172,7 +167,7 @@ class WorkerRunner:
         """
         if self._begun:
             raise RuntimeError("run() of a WorkerRunner can only be called once")
-        if not self.handlers:
+        if not self._handlers:
             raise InvalidConfiguration("register a handler before you start the runner")
         wants_details()
         separate_loops()
@@ -231,7 +226,7 @@ class WorkerRunner:
     async def serve(self, client: OrbitClient, *, drain_s: float = DRAIN_S) -> RunnerCounts:
         """Call `run`. The first SIGTERM or SIGINT starts a drain, the second one a halt. Only in the main thread."""
         with shutdown_signals() as shutdown:
-            return await self.run_until(client, shutdown, drain_s)
+            return await self._serve(client, shutdown, drain_s)
 
     def main(self, variables: Mapping[str, str] | None = None, *, drain_s: float = DRAIN_S) -> int:
         """Run as a whole program, with ORBIT_URL and ORBIT_CREDENTIALS_FILE, signal handlers, and logs on stderr.
@@ -263,7 +258,7 @@ class WorkerRunner:
         with shutdown_signals(drain_s + HARD_STOP_S, late) as shutdown:
             async with OrbitClient.from_environment(variables, limits=self._limits) as client:
                 try:
-                    await self.run_until(client, shutdown, drain_s)
+                    await self._serve(client, shutdown, drain_s)
                 except InvalidConfiguration:
                     raise
                 except OrbitError as error:
@@ -272,8 +267,7 @@ class WorkerRunner:
             shutdown.end_within(drain_s)
             return self._close()
 
-    async def run_until(self, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
-        """Call `serve` for a command that has its own signal handlers. Safe to cancel, like `run`."""
+    async def _serve(self, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
         running = asyncio.create_task(self.run(client), name="orbit-runner")
         asked = [
             asyncio.create_task(shutdown.drain.wait(), name="orbit-runner-drain-signal"),

@@ -11,9 +11,10 @@ import sys
 import pytest
 
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
+from orbit.sdk import OrbitClient
 from receiver.setup.migrate import migrate
 from tests.support.checkout import ROOT
-from tests.support.database.admin import named_rows
+from tests.support.database.admin import disconnect, named_rows
 from tests.support.receiver.process import (
     ReceiverProcess,
     cancelled_task,
@@ -70,6 +71,57 @@ async def variables(site, dsn, tmp_path, node, credentials, api):
 async def test_the_sites_own_tests_pass(site):
     assert "Ran 16 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
     assert "consume" in await manage("help", "receiver", variables=site)
+
+
+async def test_a_site_tests_its_tasks_without_orbit(site):
+    assert "Ran 3 tests" in await manage("test", f"{SITE}.jobs.checks", f"--settings={SITE}.with_app", variables=site)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("work", f"--settings={SITE}.with_app"),
+        pytest.param(("worker", f"{SITE}.jobs.tasks:runner"), marks=pytest.mark.long),
+        pytest.param(("worker", "receiver.django:app"), marks=pytest.mark.long),
+    ],
+    ids=["receiver work", "a plain runner", "the app as a runner"],
+)
+async def test_tasks_succeed_after_mysql_has_closed_their_connections(dsn, variables, command):
+    del variables["ORBIT_SUBSCRIPTION_ID"]
+    if command[0] == "work":
+        await manage("receiver", "init", "--subscribe", variables=variables)
+        worker = SiteProcess("receiver", *command, variables=variables)
+    else:
+        variables["DJANGO_SETTINGS_MODULE"] = f"{SITE}.with_app"
+        worker = SiteProcess(*command, variables=variables, module="tests.support.django_site.orbit_command")
+
+    async def states():
+        handles = [await client.submit(name, None) for name in ("jobs.count", "jobs.acount") * 4]
+        return {(await one.wait(30)).state for one in handles}
+
+    async with worker, OrbitClient.from_environment(variables) as client:
+        assert await states() == {"SUCCEEDED"}
+        others = "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID()"
+        assert await named_rows(dsn, others), "no connection has stayed open, so none can be stale"
+        await disconnect(dsn, dsn.user)
+        assert await states() == {"SUCCEEDED"}
+
+
+async def test_with_debug_the_log_has_tracebacks_and_other_commands_find_the_app(dsn, variables):
+    del variables["ORBIT_SUBSCRIPTION_ID"]
+    settings = f"--settings={SITE}.with_app"
+    await manage("receiver", "init", "--subscribe", variables=variables)
+    async with (
+        SiteProcess("receiver", "work", settings, variables=variables | {"SITE_DEBUG": "1"}) as process,
+        OrbitClient.from_environment(variables) as client,
+    ):
+        await client.submit("jobs.broken", None)
+        await process.logged(outcome("applied"))
+    assert "the text of the error" in str(process.log) + str(process.noise)
+    for table in ("receiver_inbox", "receiver_task_views", "shop_thing"):
+        await named_rows(dsn, f"DELETE FROM {table}")
+    assert "applied=1" in await manage("receiver", "replay", "--all", settings, variables=variables)
+    assert await named_rows(dsn, "SELECT name FROM shop_thing") == [{"name": "NEEDS_REVIEW"}]
 
 
 async def test_advice_has_the_form_in_which_the_command_was_typed(variables):

@@ -94,6 +94,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "cancelTask": Asked(),
     "resolveTask": Asked("in_review", body=lambda _: {"outcome": "SUCCEEDED", "evidence": "a ticket"}),
     "retryTask": Asked("ended"),
+    "getPermissions": Asked(),
     "listQueues": Asked(),
     "pauseQueue": Asked(),
     "resumeQueue": Asked(),
@@ -124,7 +125,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "runSchedule": Asked(),
     "deleteSchedule": Asked(),
 }
-LISTS: Final = {"listTasks", "listQueues", "listSubscriptions", "listSchedules"}
+LISTS: Final = {"getPermissions", "listTasks", "listQueues", "listSubscriptions", "listSchedules"}
 """They have no ids in their requests. Everybody gets a list of their own."""
 PUBLIC: Final = {
     "/livez",

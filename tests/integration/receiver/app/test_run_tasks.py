@@ -1,0 +1,58 @@
+"""`receiver.testing.run_tasks`. test_work.py compares its failures with Orbit's."""
+
+import asyncio
+
+import pytest
+
+from orbit.sdk import WorkerFailure
+from receiver import App, outbox
+from receiver.testing import TaskFailed, apply, make_event, run_tasks, run_tasks_sync, submitted
+from tests.support.receiver import jobs
+
+
+async def test_one_call_runs_a_chain_once(shop):
+    await shop.commit(jobs.charge.statement(jobs.Charge(1999), key="a"), jobs.unheard.statement(1, key="b"))
+    events = await asyncio.to_thread(run_tasks_sync, jobs.app, dsn=shop.dsn)
+    assert [(one.key, one.state) for one in events] == [(key, "SUCCEEDED") for key in ("a", "b", "mail-a")]
+    assert await run_tasks(jobs.app, dsn=shop.dsn) == []
+    assert await shop.notes() == [("a", "Decimal('19.99')"), ("mail-a", "sent")]
+    assert len(await shop.sql("SELECT 1 FROM receiver_task_views")) == 3
+
+
+async def test_a_call_replaces_the_options_of_the_definition(shop):
+    task = App().task("a", idempotent=True, max_attempts=5, priority=2)(lambda payload: None)
+    await shop.commit(task.statement(1, key="a", max_attempts=2))
+    ((_, _, _, request),) = await submitted(dsn=shop.dsn)
+    assert (request.recovery_safety, request.retry.max_attempts, request.priority) == ("IDEMPOTENT", 2, 2)
+
+
+@pytest.mark.parametrize(
+    ("make", "error"),
+    [
+        (lambda: jobs.moody.statement(["raise", "ok"], key="a", idempotent=True, max_attempts=2), ZeroDivisionError),
+        (lambda: jobs.moody.statement(["fail"], key="a"), WorkerFailure),
+        (lambda: jobs.moody.statement(["junk"], key="a"), TaskFailed),
+        (lambda: outbox.task("jobs.charge", {"cent": 1}, key="a"), TaskFailed),
+        (lambda: outbox.task("jobs.typo", 1, key="a"), TaskFailed),
+    ],
+)
+async def test_what_goes_wrong_in_a_task_reaches_the_test(shop, make, error):
+    await shop.commit(make())
+    with pytest.raises(error):
+        await run_tasks(jobs.app, dsn=shop.dsn)
+    assert await shop.notes() == []
+
+
+async def test_a_task_that_submits_itself_with_a_delay_runs_once_in_each_call(shop):
+    app = App()
+    poll = app.task("poll", delay_s=3600)(lambda number: number + 1)
+    poll.on_success(lambda tx, event, number: tx.execute(poll.statement(number, key=f"poll-{number}")))
+    await shop.commit(poll.statement(0, key="poll-0"))
+    assert [[one.key for one in await run_tasks(app, dsn=shop.dsn)] for _ in range(2)] == [["poll-0"], ["poll-1"]]
+
+
+async def test_a_success_without_a_result_only_fits_a_function_that_allows_none(shop):
+    assert await apply(jobs.app, make_event(handler="jobs.mail", key="a"), dsn=shop.dsn) == "applied"
+    with pytest.raises(ValueError, match="null"):
+        await apply(jobs.app, make_event(handler="jobs.charge", key="b"), dsn=shop.dsn)
+    assert await shop.notes() == [("a", None)]

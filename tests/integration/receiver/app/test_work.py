@@ -1,0 +1,129 @@
+"""`receiver work` as a process, with a real Orbit."""
+
+import asyncio
+import signal
+
+import httpx
+import pytest
+
+from orbit.protocol.http.permissions import Permission
+from orbit.runtime.shutdown import Shutdown
+from orbit.sandbox.mysql.ports import free_port
+from orbit.sdk import HTTPError, OrbitClient
+from receiver import App
+from receiver.app.worker import working
+from receiver.settings import load
+from receiver.testing import run_tasks
+from tests.support.platform.nodes import fresh_credentials
+from tests.support.processes.waiting import eventually, until
+from tests.support.receiver import jobs
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+
+APP = "tests.support.receiver.jobs:app"
+
+
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver, shop):
+    """No subscription exists yet."""
+    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+
+
+def work(variables, *options):
+    return ReceiverProcess("work", APP, *options, variables=variables)
+
+
+async def refused(variables, *command):
+    async with ReceiverProcess("work", *command, variables=variables) as process:
+        assert (await process.ended())[0] == 2
+    return process.noise[-1]
+
+
+async def test_one_process_runs_a_chain_and_keeps_its_subscription_and_schedules(variables, shop):
+    await shop.commit(jobs.charge.statement(jobs.Charge(1999), key="a"), jobs.unheard.statement(1, key="b"))
+    address = f"127.0.0.1:{free_port()}"
+    async with work(variables | {"JOBS_CRON": "0 3 1 1 *"}, "--http", address) as process, httpx.AsyncClient() as http:
+        await eventually(lambda: shop.sql("SELECT 1 FROM receiver_task_views"), lambda rows: len(rows) == 3)
+        assert (await http.get(f"http://{address}/readyz")).json()["checks"]["worker"] == "ok"
+        process.send(signal.SIGTERM)
+        assert await process.ended() == (0, "")
+    assert await shop.notes() == [("a", "Decimal('19.99')"), ("mail-a", "sent")]
+
+    async with OrbitClient.from_environment(variables) as client:
+        await client.schedule("by-hand", "jobs.unheard", 1, cron="0 3 1 1 *")
+        renamed = {"JOBS_CRON": "0 4 1 1 *", "JOBS_SCHEDULE": "jobs.yearly", "RECEIVER_HANDLER": APP}
+        async with ReceiverProcess("work", variables=variables | renamed) as process:
+            await process.logged(message("working"))
+        assert [one["name"] for one in filter(message("schedule not in the code"), process.log)] == ["jobs.nightly"]
+        schedule = await client.get_schedule("jobs.yearly")
+        assert (schedule.handler, schedule.cron, bytes(schedule.task.payload)) == ("jobs.yearly", "0 4 1 1 *", b"7")
+        assert len((await client.list_subscriptions()).subscriptions) == 1
+
+
+async def test_run_tasks_ends_a_failing_task_as_orbit_does(variables, shop):
+    ways = ["raise", "fail", "junk", "raise ok", "retry ok", "retry fail", "raise fail", "retry retry", "raise retry"]
+
+    def tasks():
+        return [
+            jobs.moody.statement((way + " ok").split(), key=f"{number}-{safe}", idempotent=safe, max_attempts=2)
+            for number, way in enumerate(ways)
+            for safe in (False, True)
+        ]
+
+    await shop.commit(*tasks())
+    await run_tasks(jobs.app, dsn=shop.dsn, name="test", raise_errors=False)
+    tested = await shop.notes()
+    assert {said.split()[0] for _, said in tested} == {"SUCCEEDED", "FAILED", "NEEDS_REVIEW"}
+    for table in ("notes", "receiver_outbox"):
+        await shop.sql(f"DELETE FROM {table}")
+    await shop.commit(*tasks())
+    async with work(variables):
+        assert await eventually(shop.notes, lambda notes: len(notes) == 2 * len(ways)) == tested
+
+
+async def test_a_blocked_task_holds_up_no_result_and_finishes_after_sigterm(variables, shop, tmp_path):
+    await shop.commit(jobs.block.statement(str(tmp_path), key="block"))
+    async with work(variables) as process, OrbitClient.from_environment(variables) as client:
+        await until((tmp_path / "begun").exists)
+        other = await client.submit("jobs.moody", ["ok"], key="other", delay_s=3600)
+        await other.cancel()
+        assert [key for key, _ in await eventually(shop.notes)] == ["other"]
+        process.send(signal.SIGTERM)
+        await process.logged(message("draining"))
+        (tmp_path / "go").touch()
+        assert (await process.ended())[0] == 0
+        assert [one.state for one in (await client.find_tasks("block")).tasks] == ["SUCCEEDED"]
+
+
+async def test_a_refused_worker_makes_the_receiver_drain(tmp_path, node, platform_dsn, receiver):
+    weak = await fresh_credentials(platform_dsn, worker_access=False)
+    settings = load(receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run))
+    app, shutdown = App(), Shutdown()
+    app.task("any")(lambda: None)
+    with pytest.raises(HTTPError, match="PERMISSION_DENIED"):
+        async with working(app, settings, shutdown, drain_s=1):
+            await until(shutdown.drain.is_set)
+
+
+async def test_all_lacking_permissions_are_named_with_their_options(variables, tmp_path, platform_dsn, node, receiver):
+    weak = await fresh_credentials(platform_dsn, permissions=[Permission.EVENTS_READ, Permission.WORKERS_CONNECT])
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run)
+    said = await refused(variables | {"JOBS_CRON": "0 3 1 1 *"}, APP)
+    lacking = ("tasks:submit", "workers:consume", "events:consume", "events:manage", "schedules:manage")
+    assert [one for one in Permission if one in said] == [one for one in Permission if one in lacking]
+    assert all(option in said for option in ("--worker-access", "--event-access", "--schedule-access"))
+
+
+async def test_wrong_settings_are_refused_before_any_task_runs(variables, api, shop):
+    await shop.commit(jobs.unheard.statement(1, key="a"))
+    other_handler = variables | {"RECEIVER_HANDLER": "tests.support.receiver.jobs:ended"}
+    answers = await asyncio.gather(
+        refused(variables),
+        refused(variables, "tests.support.receiver.jobs:ended"),
+        refused(other_handler, APP),
+        refused(variables | {"JOBS_CRON": "0 25 * * *"}, APP),
+    )
+    for said, expected in zip(answers, ("shop:app", "not an App", "RECEIVER_HANDLER", "jobs.nightly"), strict=True):
+        assert expected in said
+    await subscribe(api)
+    assert "RECEIVER_NAME" in await refused(variables | {"RECEIVER_NAME": "mistyped"}, APP)
+    assert [row["state"] for row in await shop.sql("SELECT state FROM receiver_outbox")] == ["waiting"]
