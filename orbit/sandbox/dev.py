@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import sys
 from contextlib import ExitStack
@@ -13,7 +14,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from orbit.runtime.process.lifetime import INTERRUPTED
+from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.sandbox.app import check_source, create_tables, load_app, module_of, start, start_receiver
+from orbit.sandbox.data import Data, open_data
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.node import HOME
@@ -36,7 +39,7 @@ Orbit is running. Export the variables above in another terminal, and try:
   orbit task submit demo.crash --payload '{}'                  # then: orbit task list, history, resolve
   orbit task show TASK_ID --show-result
 
-Press Ctrl-C to stop. This removes all data."""
+Press Ctrl-C to stop. $fate"""
 _TRY_WITHOUT_WORKER: Final = """
 Orbit is running, but no worker: tasks wait until you start yours. Export the variables above in two other terminals.
 Start your worker in one of them, and submit a task for one of its handlers in the other:
@@ -44,7 +47,7 @@ Start your worker in one of them, and submit a task for one of its handlers in t
   orbit task submit HANDLER --payload '{}'
   orbit task show TASK_ID --show-result
 
-Press Ctrl-C to stop. This removes all data."""
+Press Ctrl-C to stop. $fate"""
 
 
 _TRY_APP: Final = """
@@ -53,15 +56,15 @@ Orbit and your app are running. Export the variables above in another terminal, 
   orbit task submit HANDLER --payload '{}' --wait
   orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'
 
-Press Ctrl-C to stop. This removes all data."""
+Press Ctrl-C to stop. $fate"""
 _TRY_COMMAND: Final = """
-Orbit is running until your command ends; `exit` ends a shell. This removes all data.
+Orbit is running until your command ends; `exit` ends a shell. $fate
 For another terminal, `export -p | grep -E 'ORBIT_|RECEIVER_'` prints the variables."""
 
 
 @click.command(
     context_settings={"help_option_names": ["-h", "--help"], "allow_interspersed_args": False},
-    epilog=examples("orbit dev", "orbit dev --app shop.py -- bash --norc"),
+    epilog=examples("orbit dev", "orbit dev --app shop.py --data .orbit", "orbit dev --app shop.py -- bash --norc"),
 )
 @click.option(
     "--app",
@@ -69,17 +72,24 @@ For another terminal, `export -p | grep -E 'ORBIT_|RECEIVER_'` prints the variab
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Run the worker of this Python file, and a receiver with its handler and its tables.",
 )
+@click.option(
+    "--data",
+    "folder",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Keep the databases, credentials and ports in this folder for the next start.",
+)
 @click.option("--worker/--no-worker", default=True, show_default=True, help="Start the sample worker, or the app's.")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-def dev(*, file: Path | None, worker: bool, command: tuple[str, ...]) -> None:
+def dev(*, file: Path | None, folder: Path | None = None, worker: bool, command: tuple[str, ...]) -> None:
     """Run a temporary Orbit with a sample worker until Ctrl-C.
 
     When it is ready, it prints the variables of `orbit-sandbox run`, such as ORBIT_URL, as NAME=value lines. With
     COMMAND, such as a shell, it runs that with these variables instead, and ends with its exit code. It uses the MySQL
-    server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the end, all data is removed.
+    server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the end, all data is removed, unless there is --data.
 
-    The file of --app can have a WorkerRunner `runner`, which replaces the sample worker, a handler `on_result` for the
-    receiver, and a text `schema` with the SQL that creates your tables.
+    The file of --app has an App, which restarts when a Python file changes. Or it has a WorkerRunner `runner`, which
+    replaces the sample worker, and a handler `on_result` for the receiver. A text `schema` in it has the SQL that
+    creates your tables.
     """
     module = None if file is None else module_of(file)
     if file is not None and module is None:
@@ -88,23 +98,31 @@ def dev(*, file: Path | None, worker: bool, command: tuple[str, ...]) -> None:
         raise click.UsageError(f"there is no command {command[0]}; to run a Python file, write --app before it")
     signals = Signals()
     signals.install()
-    page = f"127.0.0.1:{free_port()}"
+    if not {DETAILS_VARIABLE, f"{DETAILS_VARIABLE}_FILE"} & os.environ.keys():
+        os.environ[DETAILS_VARIABLE] = "1"
     try:
         if file is not None:
             check_source(file)
-        with open_sandbox({**os.environ, "ORBIT_PAGE": page}, on_progress=_say) as sandbox, ExitStack() as stack:
-            started = _start(sandbox, module, stack, worker=worker)
+        with ExitStack() as stack:
+            data = None if folder is None else stack.enter_context(open_data(folder))
+            page = _address(data, "tasks_page_port")
+            sandbox = stack.enter_context(open_sandbox({**os.environ, "ORBIT_PAGE": page}, on_progress=_say, data=data))
+            started = _start(sandbox, module, stack, data, worker=worker)
+            variables, fate = sandbox.exports() | started.variables, "This removes all data."
+            if data is not None:
+                data.write("env", "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()))
+                fate = f"Your data stays, and `. {shlex.quote(str(data.path / 'env'))}` loads the variables."
             signals.running()
             if not command:
-                for name, value in (sandbox.exports() | started.variables).items():
+                for name, value in variables.items():
                     click.echo(f"{name}={value}")
                 sys.stdout.flush()
             hint = _TRY_COMMAND if command else _TRY_APP if module else _TRY if worker else _TRY_WITHOUT_WORKER
-            click.echo(f"{hint}\n\nYour tasks in a browser: http://{page}/", err=True)
+            click.echo(f"{hint.replace('$fate', fate)}\n\nYour tasks in a browser: http://{page}/", err=True)
             if started.page is not None:
                 click.echo(f"Your results in a browser: http://{started.page}/", err=True)
             status = _run(command, sandbox, signals, lambda: sandbox.node.failure() or started.failure())
-    except SandboxError as error:
+    except (SandboxError, OSError) as error:
         _say(str(error))
         status = 1
     except Interrupted:
@@ -127,7 +145,11 @@ class _Started:
         return next(ended, None)
 
 
-def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, *, worker: bool) -> _Started:
+def _address(data: Data | None, name: str) -> str:
+    return f"127.0.0.1:{free_port() if data is None else data.port(name, free_port())}"
+
+
+def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, data: Data | None, *, worker: bool) -> _Started:
     """Start a worker, and for an app a receiver. They drain before the platform stops. Their output goes to stderr."""
     # In this process too, because the user's module may read the variables when it is imported.
     environ = sandbox.environ(os.environ)
@@ -140,8 +162,11 @@ def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, *, worker: bo
             os.environ["RECEIVER_HANDLER"] = started.variables["RECEIVER_HANDLER"] = app.on_result
         else:
             _say(f"{module} has no function `on_result`, so results only reach the receiver's own tables")
-        create_tables(app, sandbox.receiver_dsn)
-    if worker:
+        create_tables(app, sandbox.receiver_dsn, data, _say)
+    command: tuple[str, ...] = ("consume",)
+    if worker and app is not None and app.runner is not None and app.runner == app.on_result:
+        command = ("work", app.runner, "--reload")
+    elif worker:
         if app is None or app.runner is None:
             name, process = "the sample worker", spawn(_WORKER, folder=HOME, stdout=sys.stderr.fileno())
         else:
@@ -149,7 +174,8 @@ def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, *, worker: bo
         stack.callback(end, process)
         started.processes[name] = process
     if app is not None:
-        started.processes["the receiver"], started.page = start_receiver(stack)
+        started.page = _address(data, "results_page_port")
+        started.processes["the receiver"] = start_receiver(stack, started.page, *command)
     return started
 
 

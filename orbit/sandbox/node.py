@@ -48,14 +48,14 @@ def administer(arguments: list[str], environ: Mapping[str, str]) -> None:
 
 
 class Node:
-    """A running node on a free port of 127.0.0.1. Raises SandboxError if it does not start."""
+    """A running node on 127.0.0.1, by default on a free port. Raises SandboxError if it does not start."""
 
-    def __init__(self, environ: Mapping[str, str], folder: Path, *, log_to_stderr: bool) -> None:
+    def __init__(self, environ: Mapping[str, str], folder: Path, *, log_to_stderr: bool, port: int = 0) -> None:
         self._log = folder / "serve.log"
         output_file = folder / "serve.out"
         with output_file.open("wb") as output, self._log.open("wb") as log:
             self._process = spawn(
-                [*_SERVE, "--listen", "127.0.0.1:0"],
+                [*_SERVE, "--listen", f"127.0.0.1:{port}"],
                 environ=environ,
                 folder=HOME,
                 stdout=output,

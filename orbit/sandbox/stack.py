@@ -8,8 +8,12 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.dsn import DSN
+from orbit.sandbox.data import Data
+from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.obtain import mysql_server
+from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.mysql.server import (
     PLATFORM_PRIVILEGES,
     RECEIVER_INIT_PRIVILEGES,
@@ -21,8 +25,6 @@ from orbit.sandbox.node import Node, administer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
-
-    from orbit.mysql.dsn import DSN
 
 NAME: Final = "sandbox"
 """The name of the application, the namespace, the environment and the queue."""
@@ -102,32 +104,51 @@ def open_sandbox(
     *,
     on_progress: Callable[[str], None] = lambda _: None,
     log_to_stderr: bool = False,
+    data: Data | None = None,
 ) -> Iterator[Sandbox]:
     """Start two databases with their accounts, a platform and its node. The end of the context removes everything.
 
+    With `data`, which is for `orbit dev --data`, the databases, accounts, credentials and ports stay for later starts.
     Synchronous. Raises SandboxError if something does not start.
     """
     with ExitStack() as stack:
         # This folder is created first and removed last, because everything else needs it.
         run = Cache(cache_root(environ)).new_run()
         stack.callback(run.remove)
-        server = stack.enter_context(mysql_server(environ, on_progress=on_progress))
-        platform_dsn = server.create_account(server.create_database("platform"), PLATFORM_PRIVILEGES)
-        receiver = server.create_database("receiver")
-        own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")  # for an application and its migrations
-        privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
-        receiver_dsn = server.create_account(receiver, privileges, for_tests=True)
-        prune_dsn = server.create_account(receiver, RECEIVER_PRUNE_PRIVILEGES)
+        port = 0 if data is None else data.port("orbit_port", free_port())
+        server = stack.enter_context(mysql_server(environ, on_progress=on_progress, data=data))
+        state = data or Data(run.path)
+        if "platform" not in state.kept:
+            state.keep(**_create_databases(server))
+        if data is not None:
+            server.keep_databases()
+        platform_dsn, receiver_dsn, prune_dsn = (
+            DSN.parse(state.kept[one]) for one in ("platform", "receiver", "prune")
+        )
+        if platform_dsn.hosts != server.admin.hosts:
+            raise SandboxError(f"the databases of {state.path} are on another server: {platform_dsn}")
 
         platform_environ = {**without_replacements(environ), "ORBIT_MYSQL_DSN": platform_dsn.render()}
-        credentials_file = run.path / "credentials.json"
+        credentials_file = state.path / "credentials.json"
         names = [f"--{name}={NAME}" for name in ("application", "namespace", "environment", "queue")]
         administer(["migrate"], platform_environ)
-        administer(
-            ["bootstrap", *names, *ACCESS, f"--output={credentials_file}"],
-            platform_environ,
-        )
-        node = Node(platform_environ, run.path, log_to_stderr=log_to_stderr)
+        if "credentials" not in state.kept or not credentials_file.exists():
+            credentials_file.unlink(missing_ok=True)  # an interrupted start can leave it without a token
+            administer(["bootstrap", *names, *ACCESS, f"--output={credentials_file}"], platform_environ)
+            state.keep(credentials=credentials_file.name)
+        node = Node(platform_environ, run.path, log_to_stderr=log_to_stderr, port=port)
         stack.callback(node.stop)
         on_progress(f"Orbit at {node.url}")
         yield Sandbox(server, node, platform_dsn, receiver_dsn, prune_dsn, credentials_file)
+
+
+def _create_databases(server: MySQLServer) -> dict[str, str]:
+    """Create both databases, and return the DSNs of their three accounts."""
+    platform, receiver = server.create_database("platform"), server.create_database("receiver")
+    own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")  # for an application and its migrations
+    privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
+    return {
+        "platform": server.create_account(platform, PLATFORM_PRIVILEGES).render(),
+        "receiver": server.create_account(receiver, privileges, for_tests=True).render(),
+        "prune": server.create_account(receiver, RECEIVER_PRUNE_PRIVILEGES).render(),
+    }

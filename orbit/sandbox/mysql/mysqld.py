@@ -25,6 +25,7 @@ from orbit.sandbox.processes.child import STOP_DEADLINE_S, end, spawn, tail
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from orbit.sandbox.data import Data
     from orbit.sandbox.mysql.cache import Cache
 
 INITIALISE_DEADLINE_S = 180.0
@@ -130,26 +131,39 @@ def _command(program: MysqldProgram, data: Path) -> list[str]:
 class MysqldProcess:
     """One mysqld with its own copy of the template, on 127.0.0.1. Its port stays the same after a restart.
 
-    Synchronous. Call it from a thread if an event loop must continue in the meantime.
+    Synchronous. Call it from a thread if an event loop must continue in the meantime. With `data`, its files, port
+    and password are those of that folder, and stay there.
     """
 
-    def __init__(self, program: MysqldProgram, cache: Cache) -> None:
+    def __init__(self, program: MysqldProgram, cache: Cache, data: Data | None = None) -> None:
         source = template(program, cache)
+        self._kept = data
         self.program = program
         self._folder = cache.new_run()
         self._process: subprocess.Popen[bytes] | None = None
         self._port: int | None = None
-        self._password = secrets.token_urlsafe(18)
+        known = {} if data is None else data.kept
+        self._password = known.get("mysql_password") or secrets.token_urlsafe(18)
         try:
-            _copy(source / "data", self._data)
-            self.start()
+            if data is not None and "mysql_password" in known:
+                self._port = data.port("mysql_port", free_port())
+                # After a kill, this file has a process id that may now be a stranger's, and mysqld would not start.
+                (self._data / "mysql.sock.lock").unlink(missing_ok=True)
+                self.start()
+            else:
+                shutil.rmtree(self._data, ignore_errors=True)  # a first start that was interrupted has stored nothing
+                _copy(source / "data", self._data)
+                self.start()
+                if data is not None:
+                    series = "{}.{}".format(*program.version.number)
+                    data.keep(mysql_password=self._password, mysql_port=str(self._port), mysql_series=series)
         except BaseException:
             self.close()
             raise
 
     @property
     def _data(self) -> Path:
-        return self._folder.path / "data"
+        return self._folder.path / "data" if self._kept is None else self._kept.path / "mysql"
 
     @property
     def log(self) -> Path:
@@ -265,7 +279,9 @@ class MysqldProcess:
         return process
 
     def close(self) -> None:
-        """End the server and remove its folder. Does nothing when called again."""
+        """End the server and remove its folder, but not that of `data`. Does nothing when called again."""
+        if self._kept is not None:
+            self.stop()  # MySQL only upgrades files that were closed cleanly
         # Use SIGKILL, because a paused server ignores other signals, and the data is not needed any more.
         self.kill()
         self._folder.remove()

@@ -19,6 +19,7 @@ from orbit.sandbox.mysql.ways import DSN_VARIABLE, VERSION_VARIABLE, Finding, Wa
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from orbit.sandbox.data import Data
     from orbit.sandbox.mysql.server import Control
 
 
@@ -27,13 +28,23 @@ def mysql_server(
     *,
     on_progress: Callable[[str], None] = lambda _: None,
     own: bool = False,
+    data: Data | None = None,
 ) -> MySQLServer:
     """Get a server. Use it as a context manager.
 
     With `own`, the sandbox starts the server itself, so that tests can kill, pause and restart it. The server in the
-    environment is then not used. If no way works, this raises NoMySQL, with the error of each way.
+    environment is then not used. If no way works, this raises NoMySQL, with the error of each way. With `data`, later
+    starts take the way of the first, because another one would not have the databases.
     """
-    obtain = _Obtain(environ, on_progress)
+    obtain = _Obtain(environ, on_progress, data)
+    if data is not None and "way" in data.kept:
+        way = Way[data.kept["way"]]
+        try:
+            server = obtain.by(way)
+        except SandboxError as error:
+            raise SandboxError(f"the MySQL of {data.path} ({way.value}) cannot be used: {error}") from None
+        on_progress(f"MySQL: {server.way}")
+        return server
     chosen = plan(obtain.findings(own=own))
     said = dict(chosen.refused)
     for way in chosen.candidates:
@@ -43,16 +54,22 @@ def mysql_server(
             said[way] = str(error)
             on_progress(f"{way.value} does not work: {error}")
         else:
+            if data is not None:
+                data.keep(way=way.name)
             on_progress(f"MySQL: {server.way}")
             return server
-    # Installing something does not repair a wrong DSN.
-    raise NoMySQL(report(said, None if Way.ENVIRONMENT in chosen.candidates else helpful_command(system_names())))
+    # Installing something does not repair a wrong DSN. The command for a Linux installs Docker, which `data` rules out.
+    names = [name for name in system_names() if data is None or name == "darwin"]
+    raise NoMySQL(report(said, None if Way.ENVIRONMENT in chosen.candidates else helpful_command(names)))
 
 
 class _Obtain:
     """Checks which ways are possible on this machine, and carries them out."""
 
-    def __init__(self, environ: Mapping[str, str], on_progress: Callable[[str], None]) -> None:
+    def __init__(
+        self, environ: Mapping[str, str], on_progress: Callable[[str], None], data: Data | None = None
+    ) -> None:
+        self._data = data
         self._environ = environ
         self._on_progress = on_progress
         self._cache = Cache(cache_root(environ))
@@ -69,7 +86,10 @@ class _Obtain:
             return {Way.ENVIRONMENT: Finding(usable=True, says=f"{DSN_VARIABLE} is set")}
         else:
             looks = {Way.ENVIRONMENT: Finding(usable=False, says=f"{DSN_VARIABLE} is not set")}
-        looks[Way.DOCKER] = _look(lambda: f"Docker engine {container.engine_version(self._environ)}")
+        if self._data is None:
+            looks[Way.DOCKER] = _look(lambda: f"Docker engine {container.engine_version(self._environ)}")
+        else:
+            looks[Way.DOCKER] = Finding(usable=False, says="--data does not work with a container")
         looks[Way.PATH] = _look(lambda: self._path_program().version.text)
         looks[Way.DEBIAN] = self._look_at_apt()
         looks[Way.CONDA] = _look(lambda: str(self._cache.kept(conda.FOLDER) or conda.client(self._environ)))
@@ -93,6 +113,8 @@ class _Obtain:
     def _start(self, way: Way) -> MySQLServer:
         match way:
             case Way.ENVIRONMENT:
+                if not self._environ.get(DSN_VARIABLE):
+                    raise SandboxError(f"{DSN_VARIABLE} is not set")
                 try:
                     dsn = DSN.parse(self._environ[DSN_VARIABLE], source=DSN_VARIABLE, require_database=False)
                 except InvalidDSN as error:
@@ -109,7 +131,11 @@ class _Obtain:
                 root = self._cache.keep(conda.FOLDER, lambda new: conda.install(new, self._environ, self._on_progress))
                 program = mysqld.identify(*conda.program(root))
         self._check_version(program.version.text)  # saves the start of a wrong one
-        return _started(way, mysqld.MysqldProcess(program, self._cache))
+        # Another series would refuse the files, or upgrade them with no way back.
+        series = self._data and self._data.kept.get("mysql_series")
+        if series and not program.version.text.startswith(f"{series}."):
+            raise SandboxError(f"it is MySQL {program.version.text}; install MySQL {series}, or name a new folder")
+        return _started(way, mysqld.MysqldProcess(program, self._cache, self._data))
 
     def _path_program(self) -> mysqld.MysqldProgram:
         found = shutil.which("mysqld", path=self._environ.get("PATH", os.defpath))

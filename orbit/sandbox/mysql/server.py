@@ -153,6 +153,10 @@ class MySQLServer:
         """Drop a database made here, and its accounts. A second call does nothing."""
         self._drop(database.name)
 
+    def keep_databases(self) -> None:
+        """Let `close` leave the databases and accounts that were made so far."""
+        self._accounts.clear()
+
     def close(self) -> None:
         """Drop the databases and accounts made here. If the sandbox has started the server, end it and remove its
         data."""

@@ -31,12 +31,15 @@ def spawn(
     stdin: int | None = subprocess.DEVNULL,
     stdout: int | IO[bytes] | None = None,
     stderr: int | IO[bytes] | None = None,
+    with_group: bool = False,
 ) -> subprocess.Popen[bytes]:
-    """Start a child that is killed when this process ends, for whatever reason. Its data is not needed any more.
+    """Start a child that is killed when this process ends, for whatever reason.
 
     It has its own session, so it does not get the terminal's Ctrl-C, and the sandbox can end its children in order.
+    `with_group` is for a supervisor: when it ends, the rest of its process group is killed.
     """
-    program = [sys.executable, "-I", "-S", tether.__file__, f"{os.getpid()},{_lifeline}", *map(str, command)]
+    owner = f"{os.getpid()},{_lifeline}{',group' if with_group else ''}"
+    program = [sys.executable, "-I", "-S", tether.__file__, owner, *map(str, command)]
     return _starter.submit(
         subprocess.Popen,
         program,
