@@ -19,7 +19,7 @@ from orbit.sandbox.app import check_source, create_tables, load_app, module_of, 
 from orbit.sandbox.data import Data, open_data
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.mysql.ports import free_port
-from orbit.sandbox.node import HOME
+from orbit.sandbox.node import HOME, SERVE_DEADLINE_S
 from orbit.sandbox.processes.child import end, spawn
 from orbit.sandbox.stack import Sandbox, open_sandbox
 from orbit.sandbox.supervise import Interrupted, Signals, run_command, stay
@@ -166,6 +166,8 @@ def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, data: Data | 
     command: tuple[str, ...] = ("consume",)
     if worker and app is not None and app.runner is not None and app.runner == app.on_result:
         command = ("work", app.runner, "--reload")
+        # The supervisor outlives an app that fails, so a failure looks like a slow start from here.
+        _say(f"waiting up to {SERVE_DEADLINE_S:.0f} s for your app; after an error, save a correction or press Ctrl-C")
     elif worker:
         if app is None or app.runner is None:
             name, process = "the sample worker", spawn(_WORKER, folder=HOME, stdout=sys.stderr.fileno())

@@ -79,6 +79,7 @@ def test_an_app_without_a_worker_gets_the_sample_one_and_its_variables_are_print
     (runs.folder / "here/app.py").write_text(
         "import os\n"
         "assert os.environ['ORBIT_RECEIVER_DSN']\n"
+        "assert os.environ['ORBIT_LOG_TRACEBACKS'] == '1'\n"
         "schema = 'CREATE TABLE done (result TEXT)'\n"
         "def on_result(transaction, event):\n"
         "    transaction.execute('INSERT INTO done VALUES (:result)', {'result': event.result})\n"
@@ -95,10 +96,55 @@ def test_an_app_without_a_worker_gets_the_sample_one_and_its_variables_are_print
     assert runs.processes() == set()
 
 
+APP = """
+from receiver import App
+shop = App()
+schema = "CREATE TABLE done (result TEXT)"
+
+@shop.task("greet")
+def greet():
+    return %s
+
+@greet.on_success
+def on_result(transaction, event):
+    transaction.execute("INSERT INTO done VALUES (:result)", {"result": event.result})
+"""
+
+
+def test_an_app_runs_its_edited_code_and_drains_at_the_end(runs: Runs) -> None:
+    (runs.folder / "here/app.py").write_text(APP % "'first'")
+    dev = Dev(runs, "--app", "app.py")
+    assert line(dev.process) == "RECEIVER_HANDLER=app:shop"
+    assert dev.ends(dev.submit("greet", "{}"), "SUCCEEDED")["result"] == "first"
+    wait_until(lambda: "event applied" in runs.stderr(), "the result")
+
+    (runs.folder / "here/app.py").write_text(APP % "'edited'")
+    wait_until(lambda: "worker_drained=true" in runs.stderr(), "the end of the first process")
+    assert dev.ends(dev.submit("greet", "{}"), "SUCCEEDED")["result"] == "edited"
+    dev.process.send_signal(signal.SIGINT)
+
+    assert rest(dev.process) == (0, "")
+    assert runs.stderr().count("worker_drained=true") == 2
+    assert runs.processes() == set()
+
+
+def test_an_app_can_be_corrected_while_it_starts_and_ends_with_a_killed_orbit_dev(runs: Runs) -> None:
+    (runs.folder / "here/app.py").write_text("from receiver import App\napp = App()")
+    process = runs.launch(*ORBIT, "dev", "--app", "app.py")
+    wait_until(lambda: "has no tasks" in runs.stderr(), "the reason")
+    (runs.folder / "here/app.py").write_text(APP.replace("shop", "app") % "1")
+    assert line(process).startswith("ORBIT_URL=")
+
+    process.kill()
+
+    wait_until(lambda: not runs.processes(), "the end of all processes")
+
+
 @pytest.mark.parametrize(
     ("source", "says"),
     [
         ("import no_such_library", "no_such_library"),
+        ("from receiver import App\none, two = App(), App()", "several Apps (one, two)"),
         ("on_results = 1", "`on_result`"),
         ("schema = 'CREATE TABEL t'\nasync def on_result(transaction, event): ...", "TABEL"),
         ("on_result = 1", "RECEIVER_HANDLER"),
