@@ -26,7 +26,7 @@ from orbit.sdk.runner.threads import Threads
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.store import CALL_S
-from receiver.outbox.claims import MARK_SUBMITTED
+from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
 from receiver.outbox.request import task_in
 from receiver.settings import DEFAULT_NAME
 from receiver.testing.results import QUEUE_ID, apply, make_event
@@ -70,6 +70,9 @@ async def run_tasks(
             for key, queue_id, task in tasks:
                 handler = _handler_of(app, task)
                 task_id = new_id()
+                # As in a relay, the row notes its queue, because its result can only be found with that.
+                choice = {"queue_id": queue_id, "keys": [key], "chosen": None if queue_id else QUEUE_ID}
+                await lane.run(partial(Transaction.execute, statement=POSTPONE, parameters=choice), budget_s=CALL_S)
                 values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id]}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
                 await lane.run(mark, budget_s=CALL_S)
