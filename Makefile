@@ -123,6 +123,11 @@ test-django: test-plugins $(django_sites:=/.installed) ## Test the plugins, and 
 	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
 	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
 	done; done
+	@for driver in PyMySQL mysqlclient; do \
+	  echo "django.tasks with $$driver"; \
+	  SITE_PYTHON=$(CURDIR)/.cache/django-newest/bin/python SITE_DRIVER=$$driver \
+	    pytest -q tests/integration/receiver/check_django_tasks.py || exit; \
+	done
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4

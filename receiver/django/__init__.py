@@ -6,6 +6,9 @@ config        the receiver's settings from Django's; the only module that works 
 management/   `manage.py receiver`
 project       the project's App, `app`, which finds each tasks.py
 outbox        submits a task inside `atomic`
+tasks         names the backend for `django.tasks`, and can be imported with any version of Django
+backend       enqueues and runs the tasks of `django.tasks`
+task_results  their payloads and results, and `get_result`
 migrations/   the receiver's tables, which `tables` creates
 """
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import django
 from django.apps import apps
-from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string, module_has_submodule
 
 from orbit.runtime.logs import get_logger
@@ -40,9 +41,11 @@ class DjangoApp(App):
             return
         if not apps.ready:
             raise SettingsError(MODULE_VARIABLE, "must be set, so that the project's tasks can be found")
-        for backend in getattr(settings, "TASKS", {}).values():
-            if backend.get("BACKEND", "").startswith("receiver."):
-                import_string(backend["BACKEND"])
+        if django.VERSION >= (6,):
+            try:
+                import_string("django.tasks.task_backends").all()  # the import of our backend adds its task
+            except ImproperlyConfigured as error:
+                raise SettingsError("TASKS", f"cannot be used: {error}") from None
         for config in apps.get_app_configs():
             if config.name != "receiver.django" and module_has_submodule(config.module, "tasks"):
                 _import_tasks(f"{config.name}.tasks", library="site-packages" in Path(config.path).parts)

@@ -1,0 +1,152 @@
+"""A task of `django.tasks` as a payload and a result, and its `TaskResult` from the receiver's tables."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Final
+
+import msgspec
+from django.conf import settings
+from django.db import connections
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from orbit.protocol.events.event import Event
+from receiver.django.config import alias
+from receiver.django.tasks import Aborted, OutcomeUnknown
+from receiver.outbox.outcome import State
+from receiver.outbox.request import task_in
+from receiver.settings import DEFAULT_NAME
+
+HANDLER: Final = "django.task"
+"""All tasks have one name, because a worker names its handlers when it connects, and Django has no list of tasks."""
+UNKNOWN_WORKER: Final = "unknown"
+"""Django counts attempts by their `worker_ids`, but a result does not say which workers have made them."""
+
+_READ: Final = (
+    "SELECT o.request, o.state, o.reason, v.result, i.event FROM receiver_outbox AS o"
+    " LEFT JOIN receiver_task_views AS v ON v.consumer_name = %s"
+    " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
+    " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
+    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
+    " WHERE o.operation_key = %s AND o.handler = %s LIMIT 1"
+)
+
+
+class Enqueued(msgspec.Struct, kw_only=True):
+    """The payload: one call of the task at the path `task`."""
+
+    task: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    backend: str
+    queue_name: str
+    priority: int
+    run_after: datetime | None
+    enqueued_at: datetime
+
+
+class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """The result of an attempt. `error` has the fields of Django's TaskError."""
+
+    attempt: int
+    started_at: datetime | None
+    finished_at: datetime
+    return_value: Any = None
+    error: dict[str, str] | None = None
+
+
+def task_at(path: str) -> Task:
+    """Import a task, and nothing else that could be called. Raises InvalidTask, and what its module raises."""
+    try:
+        found = import_string(path)
+    except ImportError as error:
+        raise InvalidTask(f"{path} cannot be imported") from error
+    if not isinstance(found, Task):
+        raise InvalidTask(f"{path} is not a Task; put @task directly above its function")
+    return found
+
+
+def ready(result_id: str, call: Enqueued) -> TaskResult:
+    """Return the result of a call that has not started. Raises what `task_at` raises."""
+    task = task_at(call.task).using(
+        priority=call.priority, queue_name=call.queue_name, run_after=call.run_after, backend=call.backend
+    )
+    return TaskResult(
+        task=task,
+        id=result_id,
+        status=TaskResultStatus.READY,
+        enqueued_at=call.enqueued_at,
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=call.args,
+        kwargs=call.kwargs,
+        backend=call.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def started(result: TaskResult, attempt: int, at: datetime | None) -> TaskResult:
+    """Return a result as it is during an attempt."""
+    workers = [UNKNOWN_WORKER] * attempt
+    return replace(result, status=TaskResultStatus.RUNNING, started_at=at, last_attempted_at=at, worker_ids=workers)
+
+
+def finished(result: TaskResult, ended: Ended) -> TaskResult:
+    """Return a result as it is after an attempt."""
+    result = replace(
+        started(result, ended.attempt, ended.started_at),
+        status=TaskResultStatus.FAILED if ended.error else TaskResultStatus.SUCCESSFUL,
+        finished_at=ended.finished_at,
+        errors=[TaskError(**ended.error)] if ended.error else [],
+    )
+    object.__setattr__(result, "_return_value", ended.return_value)  # as Django's own backends do
+    return result
+
+
+def error_of(kind: type[BaseException], text: str) -> dict[str, str]:
+    """Return the fields of a TaskError."""
+    return {"exception_class_path": f"{kind.__module__}.{kind.__qualname__}", "traceback": text}
+
+
+def read(result_id: str) -> TaskResult:
+    """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` raises."""
+    name = os.environ.get("RECEIVER_NAME") or getattr(settings, "RECEIVER_NAME", None) or DEFAULT_NAME
+    row = None
+    if (key := str(result_id)).isascii():  # no key has other characters, and the connection might refuse them
+        with connections[alias()].cursor() as cursor:
+            cursor.execute(_READ, [str(name), key, HANDLER])
+            row = cursor.fetchone()
+    if row is None:
+        raise TaskResultDoesNotExist(result_id)
+    request, state, reason, stored, event = row
+    result = ready(key, msgspec.json.decode(task_in(request, "").payload, type=Enqueued))
+    if event is not None:
+        return finished(result, _ended(Event.parse(event.encode()), stored))
+    if state in {State.REFUSED, State.DISCARDED}:
+        error = error_of(Aborted, f"{state} in the outbox: {reason}" if reason else f"{state} in the outbox")
+        return replace(result, status=TaskResultStatus.FAILED, errors=[TaskError(**error)])
+    return result
+
+
+def _ended(event: Event, stored: str | None) -> Ended:
+    """`stored` is the view's result, because `receiver prune` removes that of the event."""
+    try:
+        return msgspec.json.decode(stored or "null", type=Ended)
+    except msgspec.ValidationError:
+        pass  # Orbit or a person has ended the task, and not its function
+    at = event.occurred_at if settings.USE_TZ else timezone.make_naive(event.occurred_at)
+    ended = Ended(attempt=event.attempt_count or 0, started_at=None, finished_at=at)
+    if event.state == "SUCCEEDED":
+        ended.return_value = msgspec.json.decode(stored or "null")
+    else:
+        kind = OutcomeUnknown if event.state == "NEEDS_REVIEW" else Aborted
+        ended.error = error_of(kind, f"{event.state} ({event.error_code or 'no code'}): Orbit's task {event.task_id}")
+    return ended

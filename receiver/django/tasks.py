@@ -1,0 +1,32 @@
+"""The backend for `django.tasks`: `TASKS = {"default": {"BACKEND": "receiver.django.tasks.Backend"}}`.
+
+Celery and others import the module `tasks` of every installed app. So this one has no effect, with any version of
+Django, until somebody asks for `Backend`.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+
+class OutcomeUnknown(Exception):
+    """In a result's `errors`: the task may have had its effect, and waits for a review, as after a worker's death."""
+
+
+class Aborted(Exception):
+    """In a result's `errors`: the task has no exception of its own, but was refused, cancelled or given up."""
+
+
+if TYPE_CHECKING:
+    from receiver.django.backend import Backend as Backend  # noqa: PLC0414 - this form exports the name
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the backend when it is used."""
+        if name != "Backend":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        if (django := import_module("django")).VERSION < (6,):
+            raise ImportError(
+                f"{__name__}.Backend needs Django 6.0 or newer, not {django.get_version()}; with this version, define"
+                " tasks with `from receiver.django import app`"
+            )
+        return import_module("receiver.django.backend").Backend

@@ -1,0 +1,61 @@
+"""The backend for `django.tasks`. It needs Django 6, so only `make test-django` runs this file, with SITE_PYTHON."""
+
+import json
+import os
+
+import pytest
+
+from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+
+SITE = "tests.support.django_tasks"
+
+
+class SiteProcess(ReceiverProcess):
+    def __init__(self, *command, variables):
+        super().__init__(*command, variables=variables, module=f"{SITE}.manage")
+        self._command = (os.environ["SITE_PYTHON"], *self._command[1:])
+
+
+async def manage(*command, variables):
+    async with SiteProcess(*command, variables=variables) as process:
+        code, out = await process.ended(within_s=200)
+    assert code == 0, "\n".join([out, *process.noise])
+    return out, "\n".join(process.noise)
+
+
+@pytest.fixture
+def dsn(mysql):
+    database = mysql.create_database("site")
+    privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE", "ALTER", "INDEX", "DROP", "REFERENCES")
+    yield mysql.create_account(database, privileges, for_tests=True)
+    mysql.drop_database(database)
+
+
+@pytest.fixture
+def site(dsn):
+    return {"SITE_DATABASE": dsn.render(), "SITE_DRIVER": os.environ.get("SITE_DRIVER", "PyMySQL")}
+
+
+async def test_the_sites_own_tests_pass(site):
+    _, report = await manage("test", f"{SITE}.jobs.checks", variables=site)
+    assert "Ran 23 tests" in report
+
+
+async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials):
+    await manage("migrate", "--run-syncdb", variables=site)
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
+    del variables["ORBIT_RECEIVER_DSN"]
+    async with SiteProcess("receiver", "work", variables=variables) as worker:
+        await worker.logged(message("working"))
+        out, _ = await manage("shell", "-v0", "-c", f"from {SITE}.jobs.story import tell; tell()", variables=site)
+    assert json.loads(out) == {
+        "past": [[1.0], {"a": "中"}],
+        "soon": [[], {}],
+        "async": 1,
+        "failed": "builtins.ValueError",
+        "again": 2,
+        "hung": "receiver.django.tasks.OutcomeUnknown",
+        "far": ["READY", "submitted"],
+    }
+    assert "private" not in f"{worker.log}{worker.noise}"

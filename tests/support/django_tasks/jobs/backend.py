@@ -1,0 +1,5 @@
+from receiver.django.tasks import Backend
+
+
+class Own(Backend):
+    """A project's subclass."""

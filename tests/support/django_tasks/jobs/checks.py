@@ -1,0 +1,204 @@
+"""The site's own tests, which `manage.py test` runs."""
+# ruff: noqa: PT009, PT027 - these tests run without pytest
+
+import os
+from datetime import UTC, datetime, timedelta
+from unittest import mock
+
+from django.db import connection, transaction
+from django.tasks import default_task_backend, signals, task, task_backends
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
+from django.test import TransactionTestCase, override_settings
+from django.utils import timezone
+
+from orbit.protocol.json.values import new_id
+from orbit.sdk import InvalidRequest, WorkerFailure
+from receiver import Router
+from receiver.django import app, outbox, task_results
+from receiver.django.tasks import Aborted, Backend, OutcomeUnknown
+from receiver.testing import apply_sync, make_event, run_tasks_sync, submitted_sync
+from tests.support.django_tasks.jobs import work
+from tests.support.django_tasks.jobs.backend import Own
+from tests.support.django_tasks.jobs.models import Note
+
+
+def ran(result):
+    run_tasks_sync(app, raise_errors=False)
+    result.refresh()
+    return result
+
+
+def execute(text, *values):
+    with connection.cursor() as cursor:
+        cursor.execute(text, values)
+        return [dict(zip([one[0] for one in cursor.description], row, strict=True)) for row in cursor.fetchall()]
+
+
+class Enqueueing(TransactionTestCase):
+    def test_a_rollback_takes_the_task_back(self):
+        with transaction.atomic():
+            result = work.echo.enqueue()
+            self.assertEqual(work.echo.get_result(result.id), result)
+            transaction.set_rollback(True)
+        self.assertRaises(TaskResultDoesNotExist, result.refresh)
+
+    def test_a_refused_task_leaves_the_transaction_usable(self):
+        with transaction.atomic():
+            self.assertRaises(InvalidRequest, work.echo.enqueue, float("nan"))
+            self.assertRaises(TypeError, work.echo.enqueue, object())
+            work.echo.enqueue()
+        self.assertEqual(len(submitted_sync()), 1)
+
+    async def test_async_code_enqueues_and_reads(self):
+        result = await work.echo.aenqueue(1)
+        self.assertEqual(await work.echo.aget_result(result.id), result)
+
+    def test_a_function_for_a_result_enqueues_in_its_transaction(self):
+        results = Router()
+
+        @results.on("plain")
+        def plain(tx, event):
+            work.echo.enqueue(event.key).refresh()
+            assert event.key == "kept"
+
+        @results.on("async")
+        async def later(tx, event):
+            await work.echo.aenqueue(event.key)
+            assert event.key == "kept"
+
+        for handler in ("plain", "async"):
+            self.assertRaises(AssertionError, apply_sync, results, make_event(handler=handler, key="undone"))
+            apply_sync(results, make_event(handler=handler, key="kept"))
+        self.assertEqual([one.payload["args"] for one in submitted_sync()], [["kept"], ["kept"]])
+
+    def test_priorities_keep_their_order(self):
+        for priority in (-100, -76, -75, -25, -1, 0, 1, 20, 21, 81, 100):
+            work.echo.using(priority=priority).enqueue()
+        self.assertEqual([one.task.priority for one in submitted_sync()], [0, 0, 1, 3, 3, 4, 5, 5, 6, 9, 9])
+
+    def test_the_options_are_those_of_the_alias(self):
+        work.echo.using(queue_name="mail").enqueue()
+        work.echo.using(backend="again").enqueue()
+        first, second = (one.task for one in submitted_sync())
+        self.assertEqual(first.labels, {"task": work.echo.module_path, "queue_name": "mail"})
+        self.assertEqual((first.task_timeout_ms, first.retry.attempt_timeout_ms), (30 * 86_400_000, 86_400_000))
+        self.assertEqual((second.retry.max_attempts, second.labels["team"]), (3, "a"))
+
+    @override_settings(USE_TZ=False, TIME_ZONE="Asia/Shanghai")
+    def test_naive_times_are_in_the_zone_of_the_settings(self):
+        start = datetime.fromisoformat("2040-01-01T08:00")
+        result = work.echo.using(run_after=start).enqueue()
+        self.assertEqual(datetime.fromisoformat(submitted_sync()[0].task.not_before), datetime(2040, 1, 1, tzinfo=UTC))
+        self.assertLessEqual(ran(result).enqueued_at, result.finished_at)
+        self.assertEqual(work.echo.get_result(result.id).task.run_after, start)
+
+    def test_a_task_that_no_worker_could_import_is_refused(self):
+        self.assertRaisesMessage(InvalidTask, "work.plain is not a Task", task(work.plain).enqueue)
+
+    def test_wrong_options_are_named(self):
+        self.assertRaisesMessage(InvalidTaskBackend, "'delay_s'", Backend, "x", {"OPTIONS": {"delay_s": 1}})
+        self.assertRaisesMessage(InvalidTaskBackend, "idempotent", Backend, "x", {"OPTIONS": {"idempotent": "no"}})
+        self.assertIn("max_attempts", Backend("x", {"OPTIONS": {"max_attempts": 0}}).check()[0].msg)
+        self.assertEqual(task_backends["again"].check(), [])
+
+
+class Running(TransactionTestCase):
+    def test_values_arrive_unchanged(self):
+        values = [1.0, 0.1, 10**30, "中文😀", None, {"a": [True]}]
+        result = ran(work.echo.enqueue(*values, name=(1, 2)))
+        self.assertEqual(repr(result.return_value), repr([values, {"name": [1, 2]}]))
+        self.assertTrue(result.enqueued_at <= result.started_at <= result.finished_at)
+        self.assertEqual((result.attempts, result.errors), (1, []))
+
+    def test_a_task_enqueues_an_async_one(self):
+        self.assertEqual(work.note.get_result(ran(work.chain.enqueue()).return_value).return_value, 1)
+
+    def test_an_exception_reaches_the_test_as_the_cause(self):
+        work.fail.enqueue("no stock")
+        with self.assertRaises(WorkerFailure) as caught:
+            run_tasks_sync(app)
+        self.assertEqual(repr(caught.exception.__cause__), "ValueError('no stock')")
+
+    def test_an_exception_fails_the_task_however_long_its_text_is(self):
+        result = ran(work.fail.enqueue("no stock", 100_000))
+        self.assertEqual((result.status, result.errors[0].exception_class), ("FAILED", ValueError))
+        self.assertIn("ValueError: no stock", result.errors[0].traceback)
+
+    def test_a_value_that_cannot_be_stored_fails_the_task(self):
+        for kind, expected in (("object", TypeError), ("nan", ValueError), ("large", ValueError)):
+            self.assertIs(ran(work.unfit.enqueue(kind)).errors[0].exception_class, expected)
+
+    def test_only_an_idempotent_task_is_repeated_after_an_exception(self):
+        result = ran(work.succeed_at.using(backend="again").enqueue(3))
+        self.assertEqual((result.return_value, result.attempts), ([result.id, "RUNNING", 3], 3))
+        result = ran(work.succeed_at.using(backend="once").enqueue(3))
+        self.assertEqual((result.status, result.attempts), ("FAILED", 1))
+
+    def test_a_task_can_ask_for_another_attempt(self):
+        self.assertEqual(ran(work.succeed_at.using(backend="once").enqueue(2, ask=True)).status, "SUCCESSFUL")
+
+    def test_signals_are_sent_and_a_worker_survives_their_receivers(self):
+        seen = []
+
+        def receive(sender, task_result, **_):
+            seen.append((sender, task_result.status))
+            assert task_result.status == "READY"
+
+        for one in (signals.task_enqueued, signals.task_started, signals.task_finished):
+            one.connect(receive)
+            self.addCleanup(one.disconnect, receive)
+        self.assertEqual(ran(work.echo.enqueue()).status, "SUCCESSFUL")
+        self.assertEqual(seen, [(Own, "READY"), (Own, "RUNNING"), (Own, "SUCCESSFUL")])
+
+    def test_a_payload_cannot_name_a_plain_function(self):
+        work.echo.enqueue()
+        payload = submitted_sync()[0].payload | {"task": f"{work.__name__}.plain"}
+        with transaction.atomic():
+            outbox.submit("django.task", payload, key="forged")
+        codes = {event.key: event.error_code for event in run_tasks_sync(app, raise_errors=False)}
+        self.assertEqual((codes["forged"], Note.objects.count()), ("TASK_NOT_LOADED", 0))
+
+
+class Reading(TransactionTestCase):
+    def setUp(self):
+        self.result = work.echo.using(run_after=timezone.now() + timedelta(days=1), priority=7).enqueue()
+
+    def after(self, *arguments, **members):
+        apply_sync(app, make_event(*arguments, handler="django.task", **members))
+        self.result.refresh()
+        return self.result
+
+    def test_other_keys_have_no_result(self):
+        with transaction.atomic():
+            outbox.submit("other", None, key="other")
+        for key in ("other", "", "😀\ud800", 0):
+            self.assertRaises(TaskResultDoesNotExist, default_task_backend.get_result, key)
+
+    def test_a_review_is_a_failure_until_a_person_resolves_it(self):
+        task_id = new_id()
+        execute("UPDATE receiver_outbox SET state = 'submitted', task_id = %s, queue_id = %s", task_id, "1" * 32)
+        result = self.after(state="NEEDS_REVIEW", task_id=task_id, error_code="LEASE_EXPIRED")
+        self.assertEqual((result.status, result.errors[0].exception_class), ("FAILED", OutcomeUnknown))
+        self.assertIn(task_id, result.errors[0].traceback)
+        self.assertEqual(self.after({"sent": 1.5}, task_id=task_id, task_version=2).return_value, {"sent": 1.5})
+
+    def test_a_refused_task_has_failed(self):
+        execute("UPDATE receiver_outbox SET state = 'refused', reason = 'too old'")
+        self.result.refresh()
+        self.assertEqual((self.result.status, self.result.errors[0].exception_class), ("FAILED", Aborted))
+        self.assertIn("too old", self.result.errors[0].traceback)
+
+    def test_only_the_results_of_the_receivers_name_count(self):
+        run_tasks_sync(app, name="second")
+        self.assertEqual(work.echo.get_result(self.result.id).status, "READY")
+        with override_settings(RECEIVER_NAME="second"):
+            self.assertEqual(work.echo.get_result(self.result.id).status, "SUCCESSFUL")
+        with override_settings(RECEIVER_NAME="third"), mock.patch.dict(os.environ, RECEIVER_NAME="second"):
+            self.assertEqual(work.echo.get_result(self.result.id).status, "SUCCESSFUL")
+
+    def test_each_table_is_read_by_its_primary_key(self):
+        for _ in range(10):
+            work.echo.enqueue()
+        run_tasks_sync(app)
+        plan = execute(f"EXPLAIN FORMAT=TRADITIONAL {task_results._READ}", "task-result-view", self.result.id, "x")
+        self.assertEqual([(row["key"], row["rows"]) for row in plan], [("PRIMARY", 1)] * 3)
