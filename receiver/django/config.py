@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from contextlib import suppress
@@ -17,7 +18,7 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.handler.call import VARIABLE, load_handler
-from receiver.settings import DSN_VARIABLE
+from receiver.settings import DEFAULT_NAME, DSN_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -34,6 +35,12 @@ _TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl
 def alias() -> str:
     """Return the name in DATABASES of the database that has the receiver's tables."""
     return str(getattr(_settings(), ALIAS_SETTING, "default"))
+
+
+def receiver_name() -> str:
+    """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
+    setting = is_running() and (os.environ.get("RECEIVER_NAME") or getattr(_settings(), "RECEIVER_NAME", None))
+    return str(setting or DEFAULT_NAME)
 
 
 def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]:

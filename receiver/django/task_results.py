@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
@@ -17,11 +16,10 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from orbit.protocol.events.event import Event
-from receiver.django.config import alias
+from receiver.django.config import alias, receiver_name
 from receiver.django.tasks import Aborted, OutcomeUnknown
 from receiver.outbox.outcome import State
 from receiver.outbox.request import task_in
-from receiver.settings import DEFAULT_NAME
 
 HANDLER: Final = "django.task"
 """All tasks have one name, because a worker names its handlers when it connects, and Django has no list of tasks."""
@@ -118,11 +116,10 @@ def error_of(kind: type[BaseException], text: str) -> dict[str, str]:
 
 def read(result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` raises."""
-    name = os.environ.get("RECEIVER_NAME") or getattr(settings, "RECEIVER_NAME", None) or DEFAULT_NAME
     row = None
     if (key := str(result_id)).isascii():  # no key has other characters, and the connection might refuse them
         with connections[alias()].cursor() as cursor:
-            cursor.execute(_READ, [str(name), key, HANDLER])
+            cursor.execute(_READ, [receiver_name(), key, HANDLER])
             row = cursor.fetchone()
     if row is None:
         raise TaskResultDoesNotExist(result_id)

@@ -23,12 +23,11 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.outcome import judge
 from orbit.sdk.runner.threads import Threads
-from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.django.config import dsn_of_async_tests, dsn_of_tests, receiver_name
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
 from receiver.outbox.request import task_in
-from receiver.settings import DEFAULT_NAME
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:
@@ -50,7 +49,7 @@ class TaskFailed(Exception):
 
 
 async def run_tasks(
-    app: App, *, dsn: str | None = None, name: str = DEFAULT_NAME, raise_errors: bool = True
+    app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
 ) -> list[Event]:
     """Run the tasks that wait in the outbox, one by one, and store each result as `apply` does. Return the results.
 
@@ -79,12 +78,12 @@ async def run_tasks(
                 ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
                 about = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
-                await apply(app, events[-1], dsn=dsn, name=name)
+                await apply(app, events[-1], dsn=dsn, name=name or receiver_name())
     return events
 
 
 def run_tasks_sync(
-    app: App, *, dsn: str | None = None, name: str = DEFAULT_NAME, raise_errors: bool = True
+    app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
 ) -> list[Event]:
     """`run_tasks` for a test that is not async."""
     app.discover()  # here, because an import may use Django's ORM

@@ -197,6 +197,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
     ),
     "get_task": (lambda client: client.get_task(ID), "GET", f"/v1/tasks/{ID}", None, None, TASK),
     "cancel_task": (lambda client: client.cancel_task(ID), "POST", f"/v1/tasks/{ID}/cancel", {}, None, TASK),
+    "get_permissions": (
+        lambda client: client.get_permissions(),
+        "GET",
+        "/v1/permissions",
+        None,
+        None,
+        {"permissions": []},
+    ),
     "list_queues": (lambda client: client.list_queues(), "GET", "/v1/queues", None, None, {"queues": []}),
     "create_subscription": (
         lambda client: client.create_subscription("key", SUBSCRIBE),
