@@ -105,7 +105,7 @@ def init_command(*, subscribing: bool) -> None:
         _subscribe(settings)
     else:
         run(_create_tables(read_settings(load_dsn)))
-        say("next: create a subscription with `receiver init --subscribe`, then run `receiver consume`")
+        say("next: run `receiver work` for an App; otherwise `receiver init --subscribe`, and then `receiver consume`")
 
 
 @main.command("demo")

@@ -115,7 +115,7 @@ def _run(work: Coroutine[Any, Any, None], key: str | None, if_taken: str) -> Non
 
 def _sentence(error: HTTPError | TransportError, key: str | None, if_taken: str) -> str:
     text = str(error)
-    if isinstance(error, HTTPError) and error.message is not None:
+    if isinstance(error, HTTPError) and error.message is not None and error.permission is None:
         text += f": {''.join(sign if sign.isprintable() else ' ' for sign in in_words(error.message))}"
     if isinstance(error, HTTPError) and error.code == ErrorCode.IDEMPOTENCY_CONFLICT and key is not None:
         text += f"; {if_taken}"

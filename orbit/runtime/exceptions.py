@@ -6,6 +6,7 @@ only uses `type()` and the attributes of the built-in classes.
 
 from __future__ import annotations
 
+import os
 import sys
 import sysconfig
 import traceback
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 CLASS_NAME_MAX: Final = 128
 """The maximum length of an exception's class name in logs and reports."""
+LINE_MAX: Final = 200
 
 _NAME: Final[Any] = vars(type)["__qualname__"]
 _TRACEBACK: Final[Any] = vars(BaseException)["__traceback__"]
@@ -73,6 +75,16 @@ def line_of(error: BaseException) -> str:
     """
     trace = traceback_of(members(error)[0])
     return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)])
+
+
+def portable_line(error: BaseException) -> str:
+    """Return `line_of` in printable ASCII, and without the folder from which Python has imported the file.
+
+    So the same line has the same text on every machine, and in every release that has a folder of its own.
+    """
+    line = line_of(error)
+    folders = (f"{os.path.abspath(one).rstrip('/')}/" for one in sys.path)  # noqa: PTH100 - a link must stay as it is
+    return ascii(min((line.removeprefix(one) for one in folders), key=len, default=line))[1:-1][-LINE_MAX:]
 
 
 def line_among(lines: list[str]) -> str:

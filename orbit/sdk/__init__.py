@@ -21,6 +21,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.batch import TaskSubmitted
+from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.changes import BindSubscription
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
@@ -208,6 +209,8 @@ __all__ = [
     "SubscriptionPage",
     "Task",
     "TaskAccepted",
+    "TaskCause",
+    "TaskCauses",
     "TaskContext",
     "TaskHandle",
     "TaskNotSucceeded",

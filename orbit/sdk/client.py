@@ -13,6 +13,7 @@ from msgspec import UNSET
 
 from orbit import tracing
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
+from orbit.protocol.http.causes import TaskCauses
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
@@ -221,13 +222,20 @@ class OrbitClient(ScheduleMethods):
         with tracing.submission(self.credentials.queue_id):
             return await self._tasks.submit_many(tasks)
 
-    async def list_tasks(self, state: TaskState, *, after: str | None = None, limit: int | None = None) -> TaskPage:
+    async def list_tasks(
+        self, state: TaskState, *, after: str | None = None, limit: int | None = None, since: datetime | None = None
+    ) -> TaskPage:
         """Return one page of the application's tasks in one state, first the longest in this state. Safe to repeat.
 
-        `after` is the `next` of the previous page. It stays valid if the tasks of that page change their state.
+        `after` is the `next` of the previous page. It stays valid if the tasks of that page change their state. `since`
+        leaves out those that have got the state earlier.
         """
-        query = query_of(state=state, after=after, limit=limit)
+        query = query_of(state=state, after=after, limit=limit, since=None if since is None else format_time(since))
         return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
+
+    async def list_task_causes(self) -> TaskCauses:
+        """Count the tasks that need review or have failed, by handler and cause. Safe to repeat."""
+        return await self._http.call("GET", "/v1/task-causes", TaskCauses)
 
     async def find_tasks(
         self, key: str, *, state: TaskState | None = None, after: str | None = None, limit: int | None = None

@@ -38,6 +38,7 @@ from typing import Final, Self
 from msgspec import UNSET
 
 from orbit.protocol.errors import HTTP_STATUS, ErrorCode
+from orbit.protocol.http.permissions import Permission, with_option
 from orbit.protocol.http.tasks import Task
 
 _TEMPORARY_STATUS: Final = frozenset({408, 425, 429})
@@ -106,7 +107,15 @@ class HTTPError(Refused):
             words.append(self.code)
         if self.request_id is not None:
             words.append(f"request_id={self.request_id}")
+        if (permission := self.permission) is not None:
+            return f"{' '.join(words)}: the credential lacks {with_option(Permission(permission))}"
         return " ".join(words)
+
+    @property
+    def permission(self) -> str | None:
+        """The permission that the credential lacks, if that is why the request was refused."""
+        said = (self.message or "").split() if self.code == ErrorCode.PERMISSION_DENIED else ()
+        return next((one.value for one in Permission if one in said), None)
 
 
 class SessionRefused(Refused):

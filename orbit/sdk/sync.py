@@ -202,6 +202,7 @@ class OrbitClient:
     run_schedule = _blocking(_Client.run_schedule)
     delete_schedule = _blocking(_Client.delete_schedule)
     get_permissions = _blocking(_Client.get_permissions)
+    list_task_causes = _blocking(_Client.list_task_causes)
     list_queues = _blocking(_Client.list_queues)
     pause_queue = _blocking(_Client.pause_queue)
     resume_queue = _blocking(_Client.resume_queue)

@@ -61,8 +61,9 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
             )
         return f"{error} (the database in {variable})"
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
+        if isinstance(error, HTTPError) and error.permission is not None:
+            return f"{error}; create one that has it with `orbit-admin credentials create`"
         look_at = _HINTS.get(error.code)
-        # For a refused credential, it names the permission that is missing.
         said = error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
         reason = "" if said is None else f": {printable(said)}"
         return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if look_at is None else f"; check {look_at}")

@@ -126,7 +126,7 @@ async def _work(
     async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
         # Only now, so that a process with wrong settings neither changes a schedule nor takes a task.
         nonlocal began
-        if not await shutdown.unless(reach_orbit(partial(declare_schedules, app, settings))):
+        if not await shutdown.unless(reach_orbit(partial(declare_schedules, app, settings), has_answered=True)):
             yield
             return
         began = True

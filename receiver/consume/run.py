@@ -15,7 +15,7 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
-from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient
+from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient, TransportError
 from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.consume.deliveries import DeliveryHandler
@@ -203,16 +203,19 @@ def check_subscription(subscription: Subscription, *, queue_id: str) -> None:
         )
 
 
-async def reach_orbit(call: Callable[[], Awaitable[T]]) -> T:
-    """Make a call that is safe to repeat. While Orbit or a proxy answers that Orbit is not available, try again."""
+async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = False) -> T:
+    """Make a call that is safe to repeat. While Orbit or a proxy answers that Orbit is not available, try again.
+
+    No answer at all may mean a wrong address, so that is only waited out if Orbit `has_answered` before.
+    """
     failures = 0
     while True:
         try:
             return await call()
-        except (HTTPError, InvalidResponse) as error:
-            if error.status not in NOT_AVAILABLE:
+        except (HTTPError, InvalidResponse, TransportError) as error:
+            if not (error.status in NOT_AVAILABLE if isinstance(error, HTTPError | InvalidResponse) else has_answered):
                 raise
-            asked_s = min(error.retry_after_s or 0.0, RETRY_AFTER_MOST_S)
+            asked_s = min(getattr(error, "retry_after_s", None) or 0.0, RETRY_AFTER_MOST_S)
             delay_s = asked_s + reconnect_delay(failures, random.random())  # noqa: S311 - spreads retries, guards nothing
             reason = error.reason if isinstance(error, InvalidResponse) else str(error)
         failures += 1

@@ -19,6 +19,7 @@ from django.utils.json import normalize_json
 
 from orbit import sdk
 from orbit.protocol.json.values import new_id
+from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.django import task_results
 from receiver.django.config import APP, alias
@@ -109,7 +110,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
         result = started(ready(context.key or context.task_id, call), ended.attempt, now)
     except Exception as error:
         # Nothing has run, and during a deployment the next worker may have the task.
-        ended.error = _described(error)
+        _note_error(ended, error)
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=ended) from error
     backend = result.task.get_backend()
     task_started.send_robust(type(backend), task_result=result)
@@ -121,7 +122,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     except KeyboardInterrupt:
         raise
     except BaseException as error:
-        ended.return_value, ended.error, ended.finished_at = None, _described(error), timezone.now()
+        _note_error(ended, error)
         task_finished.send_robust(type(backend), task_result=finished(result, ended))  # here, for Django's traceback
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, ended) from error
@@ -141,8 +142,9 @@ def _require_storable(ended: Ended) -> None:
         raise ValueError(f"the return value makes the result larger than {limits.result_bytes} bytes") from None
 
 
-def _described(error: BaseException) -> dict[str, str]:
+def _note_error(ended: Ended, error: BaseException) -> None:
     text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
     if len(text) > 2 * _TRACEBACK_HALF:
         text = f"{text[:_TRACEBACK_HALF]}\n[...]\n{text[-_TRACEBACK_HALF:]}"
-    return error_of(type(error), text)
+    ended.return_value, ended.error, ended.finished_at = None, error_of(type(error), text), timezone.now()
+    ended.exception, ended.line = class_name(error), portable_line(error)

@@ -17,6 +17,7 @@ from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
+from orbit.sdk.usercode.named import NotFound
 from receiver.handler.call import VARIABLE, load_handler
 from receiver.settings import DEFAULT_NAME, DSN_VARIABLE
 
@@ -62,7 +63,7 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
             if ours or Environment(variables).optional_secret(DSN_VARIABLE) is None:
                 problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
-                raise SettingsError(MODULE_VARIABLE, problem) from None
+                raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
         if ours:
             # Whoever reads the advice may be in another shell, which lacks the variable.
             advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"

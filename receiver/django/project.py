@@ -59,7 +59,7 @@ def _import_tasks(module: str, *, library: bool) -> None:
     except NotFound as error:
         if not library:
             raise SettingsError(module, str(error)) from None
-        _log.warning("tasks of a library not loaded", module=module, reason=str(error))
+        _log.warning("tasks of a library not loaded", module=module, reason=error.problem)
 
 
 app: Final = DjangoApp()

@@ -50,13 +50,18 @@ class Enqueued(msgspec.Struct, kw_only=True):
 
 
 class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The result of an attempt. `error` has the fields of Django's TaskError."""
+    """The result of an attempt. `error` has the fields of Django's TaskError.
+
+    `exception` and `line` are the cause by which Orbit counts failed tasks.
+    """
 
     attempt: int
     started_at: datetime | None
     finished_at: datetime
     return_value: Any = None
     error: dict[str, str] | None = None
+    exception: str | None = None
+    line: str | None = None
 
 
 def task_at(path: str) -> Task:

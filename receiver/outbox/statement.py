@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 import warnings
+import weakref
+from contextvars import ContextVar
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
@@ -40,6 +42,7 @@ BEFORE_TASK: Final[set[Callable[[], object]]] = set()
 """Called outside of handlers. `receiver.django` refuses a statement here that could not join its transaction."""
 
 _NO_SUCH_SAVEPOINT: Final = 1305
+_NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest task", default=lambda: None)
 
 _log: Final = get_logger(__name__)
 
@@ -98,6 +101,7 @@ def statement_of(row: dict[str, Any]) -> Insert:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
+    _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.at_end.append(partial(request.require, call))
     due_at = func.subdate(_NOW, row.pop("priority"))
@@ -109,7 +113,7 @@ class _Request:
 
     def __init__(self, text: str, file: str, line: int) -> None:
         self._text, self._file, self._line = text, file, line
-        self._forgotten = True
+        self._forgotten, self._excused = True, False
 
     def take(self) -> str:
         """SQLAlchemy calls this for the value when it executes the statement."""
@@ -117,13 +121,17 @@ class _Request:
         note_write()
         return self._text
 
+    def excuse(self) -> None:
+        """Do not warn when it is dropped. A handler still fails, because it may have caught the error and gone on."""
+        self._excused = True
+
     def require(self, call: CallScope) -> None:
         if self._forgotten:
             self._forgotten = False
             call.dbapi.fail(NotAllowed(NOT_EXECUTED))
 
     def __del__(self) -> None:
-        if self._forgotten:
+        if self._forgotten and not self._excused:
             _log.error("task not submitted", reason=NOT_EXECUTED, line=f"{self._file}:{self._line}")
             warnings.warn_explicit(NOT_EXECUTED, RuntimeWarning, self._file, self._line)
 
@@ -131,6 +139,8 @@ class _Request:
 @event.listens_for(Engine, "handle_error")
 def _explain(context: ExceptionContext) -> None:
     """MySQL's own words for these errors do not say what is wrong."""
+    if request := _NEWEST.get()():
+        request.excuse()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
 

@@ -210,7 +210,11 @@ class TaskAccepted(Struct, frozen=True, gc=False, kw_only=True):
 
 
 class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A task in a list, without payload, result and policy. Absent members have the same meaning as in a Task."""
+    """A task in a list, without payload, result and policy. Absent members have the same meaning as in a Task.
+
+    A task that has failed, was cancelled or needs review has `retried`: whether a manual retry has replaced it. With an
+    error code, it also has a `cause`, such as `KeyError at shop/tasks.py:14`. An older node sends neither.
+    """
 
     task_id: Id
     queue_id: Id
@@ -233,6 +237,8 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     error_code: str | UnsetType = UNSET
     cancel_requested_at: Time | UnsetType = UNSET
     completed_at: Time | UnsetType = UNSET
+    cause: str | UnsetType = UNSET
+    retried: bool | UnsetType = UNSET
 
 
 class CancelTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

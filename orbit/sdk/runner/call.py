@@ -24,7 +24,7 @@ from orbit.sdk.runner.handlers import (
 from orbit.sdk.runner.outcome import NOT_CALLED, REASONS, Broke, Code, Uncalled, Word, error_of, raised, returned
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
-from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, members
+from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
 from orbit.sdk.usercode.forks import leave_child
 from orbit.sdk.usercode.functions import close, is_awaitable, was_awaited
 from orbit.tracing import Span
@@ -148,6 +148,13 @@ class Call:
         try:
             return self._handler.arguments(self._payload, self._context)
         except InvalidPayload as error:
+            _log.warning(
+                "handler %s: attempt %s: the payload does not fit the handler's type at %s%s",
+                self._handler,
+                self._context.attempt_id,
+                error.at or "$",
+                f": {error.reason!a:.500}" if logs_details() else "",
+            )
             self._end(Uncalled(Code.INVALID_PAYLOAD, error.at))
         except BaseException as error:  # noqa: BLE001 - a payload's type can run any code when it is created
             _log.warning("handler %s: the payload's type raised %s", self._handler, class_name(error))

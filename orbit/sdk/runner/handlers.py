@@ -7,6 +7,7 @@ stopped after a request to cancel. After any other end, the effect is unknown an
 from __future__ import annotations
 
 import inspect
+import re
 import threading
 import time
 import typing
@@ -27,6 +28,7 @@ from orbit.sdk.usercode.functions import called, yields
 
 SHAPE: Final = "a handler takes (payload) or (payload, context)"
 TYPES: Final = "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct or msgspec.Raw"
+_MISSING: Final = re.compile(r"Object missing required field `([^`]+)`")
 
 
 class StopReason(StrEnum):
@@ -150,10 +152,14 @@ AnyHandler: TypeAlias = Callable[[Any], object] | Callable[[Any, TaskContext], o
 
 
 class InvalidPayload(Exception):
-    """The payload does not have the type that the handler declares. `at` is the path, without any content."""
+    """The payload does not have the type that the handler declares. `at` is the path, without any content.
 
-    def __init__(self, at: str | None) -> None:
+    `reason` can have content.
+    """
+
+    def __init__(self, at: str | None, reason: str = "") -> None:
         super().__init__(at)
+        self.reason = reason
         self.at = at
 
 
@@ -181,8 +187,11 @@ class RegisteredHandler:
             read = self.payload.decode(strict.canonical(payload))
         except msgspec.ValidationError as error:
             # The message is like "Expected `str`, got `int` - at `$.text`". Only the path never contains payload data.
-            _, _, path = str(error).rpartition(" - at ")
-            failure = InvalidPayload(path.strip("`") if path.startswith("`$") else None)
+            reason, _, path = str(error).rpartition(" - at `$")
+            at = f"${path.rstrip('`')}" if reason else None
+            if missing := _MISSING.fullmatch(reason or path):  # the field's name comes from the type
+                at = f"{at or '$'}.{missing[1]}"
+            failure = InvalidPayload(at, str(error))
         else:
             return (read, context) if self.takes_context else (read,)
         raise failure

@@ -11,8 +11,8 @@
 | did not end                               |                                      | UNKNOWN        |
 | was never called                          | FAILED: nothing was done             | the same       |
 
-An UNKNOWN report has an error code. Its result has the evidence: an explanation, the class of the exception, and what
-the handler reported too late. It never has the exception's text, because that may contain the payload.
+An UNKNOWN report has an error code. Its result has the evidence: an explanation, the class and the line of the
+exception, and what the handler reported too late. It never has the exception's text, which may contain the payload.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX, result_text
 from orbit.protocol.session.frame import parse_code
 from orbit.protocol.worker.attempt import Outcome
+from orbit.runtime.exceptions import portable_line
 from orbit.sdk.runner.handlers import StopReason, WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.exceptions import class_name, is_a, members
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
@@ -114,12 +115,14 @@ class Withdrew:
 class Broke:
     """The effect of the handler is unknown.
 
-    `exception` is a class name. `part` is the class and the path of what cannot be a result.
+    `exception` is a class name, and `line` where it was raised. `part` is the class and the path of what cannot
+    be a result.
     """
 
     code: Code
     exception: str | None = None
     part: str | None = None
+    line: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,12 +186,12 @@ def raised(error: BaseException, limits: Limits) -> Word:
     def all_are(*kinds: type[BaseException]) -> bool:
         return all(is_a(one, *kinds) for one in inside)
 
-    if all_are(WorkerFailure) or all_are(WorkerCancelled):
-        return _own_word(inside, limits) or Broke(Code.HANDLER_RAISED, class_name(error))
+    if (all_are(WorkerFailure) or all_are(WorkerCancelled)) and (word := _own_word(inside, limits)):
+        return word
     if all_are(asyncio.CancelledError):
         return Broke(Code.HANDLER_CANCELLED)
     exited = all_are(SystemExit, KeyboardInterrupt, GeneratorExit)
-    return Broke(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error))
+    return Broke(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error), line=portable_line(error))
 
 
 def _own_word(errors: Sequence[Any], limits: Limits) -> Word | None:
@@ -230,8 +233,8 @@ def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
             report = unknown(Code.CANCELLED_UNASKED)
         case Broke(Code.HANDLER_CANCELLED) if stop is not None:
             report = unknown(_STOPPED[stop])
-        case Broke(broken, exception, part):
-            report = unknown(broken, exception=exception, part=part)
+        case Broke(broken, exception, part, line):
+            report = unknown(broken, exception=exception, part=part, line=line)
     return report
 
 
@@ -264,8 +267,8 @@ def _late(word: Returned | Failed | Withdrew | Broke, stop: StopReason | None) -
         case Returned(content) | Failed(_, _, content) | Withdrew(_, content):
             if content is not None:
                 said["late_result"] = msgspec.Raw(content.encode())
-        case Broke(_, exception):
-            said["exception"] = exception
+        case Broke(_, exception, _, line):
+            said |= {"exception": exception, "line": line}
     text = _evidence(code, **said)
     try:
         text = result_text(text.encode())

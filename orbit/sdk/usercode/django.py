@@ -34,12 +34,14 @@ def load_in_project(name: str) -> object:
         if "django.conf" not in sys.modules or _is_set_up():
             raise
         if not os.environ.get(MODULE_VARIABLE):
-            raise NotFound(f"{error}; in a Django project, set {MODULE_VARIABLE}") from None
-        if problem := _set_up():
-            raise NotFound(f"cannot be imported, because {problem}") from None
+            raise NotFound(f"{error.problem}; in a Django project, set {MODULE_VARIABLE}", error.error) from None
+        _set_up()
         return load_named(name)
-    if os.environ.get(MODULE_VARIABLE) and not _is_set_up() and (problem := _set_up()):
-        _log.warning("worker: %s", problem)  # the tasks may not need it
+    if os.environ.get(MODULE_VARIABLE) and not _is_set_up():
+        try:
+            _set_up()
+        except NotFound as error:
+            _log.warning("worker: %s %s", name, error)  # the tasks may not need it
     return found
 
 
@@ -47,12 +49,12 @@ def _is_set_up() -> bool:
     return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
 
 
-def _set_up() -> str | None:
+def _set_up() -> None:
     try:
         import_module("django").setup()
     except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-        return f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
-    return None
+        problem = f"cannot use Django: {class_name(error)} at {line_of(error)}; run: manage.py check"
+        raise NotFound(problem, error) from None
 
 
 @contextmanager

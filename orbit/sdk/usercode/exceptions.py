@@ -12,7 +12,17 @@ from orbit.runtime.records import DETAILS_VARIABLE, logs_details
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 
-__all__ = ["CLASS_NAME_MAX", "class_name", "details", "is_a", "line_of", "logs_details", "members", "wants_details"]
+__all__ = [
+    "CLASS_NAME_MAX",
+    "class_name",
+    "details",
+    "is_a",
+    "line_of",
+    "logs_details",
+    "members",
+    "traceback_text",
+    "wants_details",
+]
 
 MESSAGE_MAX: Final = 2_000
 TRACEBACK_MAX: Final = 16_000
@@ -38,14 +48,18 @@ def details(error: BaseException) -> dict[str, Any]:
     if not logs_details():
         return {}
     message = _written(lambda: str(error), "<the exception cannot be turned into text>")
+    return {"error_message": _printable(message), "traceback": traceback_text(error), "exc_info": error}
+
+
+def traceback_text(error: BaseException) -> str:
+    """Return the traceback with the exception's text, which may contain data. This never raises."""
     trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(
         lambda: "".join(traceback.format_tb(traceback_of(error))) + class_name(error),
         class_name(error),
     )
     # Each line has its own limit, so that a long message does not push the frames out.
     lines = (_printable(line) for line in trace.rstrip("\n").split("\n"))
-    trace = _shorten("\n".join(lines), TRACEBACK_MAX)
-    return {"error_message": _printable(message), "traceback": trace, "exc_info": error}
+    return _shorten("\n".join(lines), TRACEBACK_MAX)
 
 
 def _written(write: Callable[[], str], otherwise: str) -> str:

@@ -8,11 +8,17 @@ import sys
 from pathlib import Path
 from types import MethodType
 
-from orbit.sdk.usercode.exceptions import class_name, line_of
+from orbit.sdk.usercode.exceptions import class_name, line_of, logs_details, traceback_text
 
 
 class NotFound(Exception):
     """The name is wrong, or its module cannot be imported. The message is the end of a sentence about the name."""
+
+    def __init__(self, problem: str, error: BaseException | None = None) -> None:
+        """If the module has raised `error`, its traceback follows: with ORBIT_LOG_TRACEBACKS=1, or at a terminal."""
+        shown = error is not None and (logs_details() or (sys.stderr is not None and sys.stderr.isatty()))
+        super().__init__(f"{problem}\n{traceback_text(error)}" if error is not None and shown else problem)
+        self.problem, self.error = problem, error
 
 
 def is_named(value: object, name: str) -> bool:
@@ -48,16 +54,23 @@ def load_named(name: str) -> object:
         sys.path.insert(0, os.getcwd())  # noqa: PTH109
     try:
         found: object = importlib.import_module(module_name)
+    except Exception as error:  # noqa: BLE001 - the module can do anything
+        raise _not_imported(module_name, error) from None
+    try:
         for part in path.split("."):
             found = getattr(found, part)
-    except ModuleNotFoundError as error:
+    except AttributeError:
+        raise NotFound(f"cannot be imported: {shadowed(module_name) or f'{module_name} has no {part}'}") from None
+    except Exception as error:  # noqa: BLE001 - so can its `__getattr__`
+        raise _not_imported(module_name, error) from None
+    return found
+
+
+def _not_imported(module_name: str, error: Exception) -> NotFound:
+    if isinstance(error, ModuleNotFoundError):
         problem = shadowed(module_name) or f"there is no module {error.name}; it is searched in the current folder too"
-    except AttributeError as error:
-        problem = shadowed(module_name) or f"{module_name} has no {error.name}"
-    except SyntaxError as error:  # its traceback has no line of the module
-        problem = f"{class_name(error)} at {f'{error.filename}:{error.lineno}' if error.filename else line_of(error)}"
-    except Exception as error:  # noqa: BLE001 - the module can do anything
-        problem = f"{class_name(error)} at {line_of(error)}"
-    else:
-        return found
-    raise NotFound(f"cannot be imported: {problem}")
+        itself = f"{module_name}.".startswith(f"{error.name}.")
+        return NotFound(f"cannot be imported: {problem}", None if itself else error)
+    # The traceback of a SyntaxError has no line of the module.
+    line = f"{error.filename}:{error.lineno}" if isinstance(error, SyntaxError) and error.filename else line_of(error)
+    return NotFound(f"cannot be imported: {class_name(error)} at {line}", error)

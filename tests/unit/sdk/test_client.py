@@ -205,6 +205,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         {"permissions": []},
     ),
+    "list_task_causes": (
+        lambda client: client.list_task_causes(),
+        "GET",
+        "/v1/task-causes",
+        None,
+        None,
+        {"causes": [], "incomplete": []},
+    ),
     "list_queues": (lambda client: client.list_queues(), "GET", "/v1/queues", None, None, {"queues": []}),
     "create_subscription": (
         lambda client: client.create_subscription("key", SUBSCRIBE),

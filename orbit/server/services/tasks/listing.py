@@ -11,7 +11,8 @@ from msgspec import UNSET, Raw
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
 from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary
-from orbit.server.records import audit, history
+from orbit.server.decide.recovery import RETRIED
+from orbit.server.records import audit, causes, history
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
 from orbit.server.services.responses import named, page_of, shown
@@ -20,6 +21,7 @@ from orbit.server.services.tasks import read as task_service
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.http.causes import TaskCauses
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
 
@@ -50,13 +52,15 @@ async def list_tasks(
     limit: int,
     *,
     key: str | None = None,
+    since: datetime | None = None,
 ) -> TaskPage:
     """List the application's tasks in one state on the caller's queue, first the longest in this state.
 
-    With `key`, list the tasks with this key, oldest first, in any state unless one is given.
+    With `key`, list the tasks with this key, oldest first, in any state unless one is given. `since` leaves out
+    those that have got their state earlier, or with `key` were created earlier.
     A position stays valid if its task changes its state. So a client can process a list page by page. Safe to cancel.
     """
-    at, task_id = (_EPOCH, "") if after is None else after
+    at, task_id = max(after or (_EPOCH, ""), (_EPOCH if since is None else since.replace(tzinfo=None), ""))
     wanted: dict[str, Any]
     if key is not None:
         statement, order = sql.BY_KEY, "created_at"
@@ -67,22 +71,21 @@ async def list_tasks(
     else:
         raise InvalidValue("state", "is required")
 
-    async def work(tx: Transaction) -> list[tuple[Any, ...]]:
-        return await tx.fetch(
-            statement,
-            {
-                "queue_id": caller.queue_id,
-                "application_id": caller.application_id,
-                **wanted,
-                "at": at,
-                "task_id": task_id,
-                "page": limit + 1,
-            },
-        )
+    async def work(tx: Transaction) -> TaskPage:
+        owner = {"queue_id": caller.queue_id, "application_id": caller.application_id}
+        found = await tx.fetch(statement, {**owner, **wanted, "at": at, "task_id": task_id, "page": limit + 1})
+        rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: _cursor(row[order], row["task_id"]))
+        endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if row["state"] in RETRIED])
+        return TaskPage(tasks=[_summary(row, endings.get(row["task_id"])) for row in rows], next=more)
 
-    found = await platform.pool.read(work, budget_s=platform.limits.transaction_s)
-    rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: _cursor(row[order], row["task_id"]))
-    return TaskPage(tasks=[_summary(row) for row in rows], next=more)
+    return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
+
+
+async def count_causes(platform: Platform, caller: Caller) -> TaskCauses:
+    """Count the application's tasks on the caller's queue that need review or have failed. Safe to cancel."""
+    return await platform.pool.read(
+        lambda tx: causes.count(tx, caller.queue_id, caller.application_id), budget_s=platform.limits.transaction_s
+    )
 
 
 async def list_events(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> EventPage:
@@ -114,6 +117,13 @@ async def _past(
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
-def _summary(row: dict[str, Any]) -> TaskSummary:
-    key = row["operation_key"] or UNSET
-    return shown(TaskSummary, row, max_attempts=row["retry_max_attempts"], key=key, labels=labels_of(row))
+def _summary(row: dict[str, Any], ending: causes.Ending | None) -> TaskSummary:
+    return shown(
+        TaskSummary,
+        row,
+        max_attempts=row["retry_max_attempts"],
+        key=row["operation_key"] or UNSET,
+        labels=labels_of(row),
+        cause=UNSET if ending is None else ending.cause or UNSET,
+        retried=UNSET if ending is None else ending.retry is not None,
+    )

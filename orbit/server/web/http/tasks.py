@@ -6,6 +6,7 @@ import json
 from typing import Final
 
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.causes import TaskCauses
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import (
@@ -18,7 +19,7 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
-from orbit.protocol.json.values import parse_counter, parse_key
+from orbit.protocol.json.values import parse_counter, parse_key, parse_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
@@ -41,8 +42,8 @@ async def _submit_task(call: Call) -> Answer:
 
 
 async def _list_tasks(call: Call) -> Answer:
-    state, key = call.query.get("state"), call.query.get("key")
-    return Answer(await listing.list_tasks(call.platform, call.caller, state, *place(call, None), key=key))
+    state, key, since = (call.query.get(name) for name in ("state", "key", "since"))
+    return Answer(await listing.list_tasks(call.platform, call.caller, state, *place(call, None), key=key, since=since))
 
 
 async def _get_task(call: Call) -> Answer:
@@ -70,6 +71,12 @@ _LIST: Final = (
         parse=lambda text: parse_key(text, "key"),
     ),
     Query.choice("state", TaskState, "The state of the tasks."),
+    Query(
+        name="since",
+        description="Only tasks that have got their state at this time or later; with `key`, that were created then.",
+        schema={"type": "string", "format": "date-time"},
+        parse=lambda text: parse_time(text, "since"),
+    ),
     *paging(listing.CURSOR, listing.parse_cursor),
 )
 _COUNTER: Final[str] = json.loads(worker_schema())["$defs"]["counter"]["pattern"]
@@ -99,6 +106,15 @@ TASKS: Final = (
         handler=_list_tasks,
         response=TaskPage,
         query=_LIST,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/task-causes",
+        name="listTaskCauses",
+        summary="Count the application's tasks that need review or have failed, by handler and cause.",
+        permission=Permission.TASKS_READ,
+        handler=lambda call: listing.count_causes(call.platform, call.caller),
+        response=TaskCauses,
     ),
     *BATCH,
     Endpoint(

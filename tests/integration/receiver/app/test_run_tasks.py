@@ -1,13 +1,17 @@
 """`receiver.testing.run_tasks`. test_work.py compares its failures with Orbit's."""
 
 import asyncio
+import gc
 
 import pytest
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from orbit.sdk import WorkerFailure
 from receiver import App, outbox
 from receiver.testing import TaskFailed, apply, make_event, run_tasks, run_tasks_sync, submitted
 from tests.support.receiver import jobs
+from tests.support.receiver.library import engine_of
 
 
 async def test_one_call_runs_a_chain_once(shop):
@@ -56,3 +60,23 @@ async def test_a_success_without_a_result_only_fits_a_function_that_allows_none(
     with pytest.raises(ValueError, match="null"):
         await apply(jobs.app, make_event(handler="jobs.charge", key="b"), dsn=shop.dsn)
     assert await shop.notes() == [("a", None)]
+
+
+async def test_a_statement_that_a_failed_flush_has_kept_from_running_is_no_forgotten_one(shop, receiver, caplog):
+    class Base(DeclarativeBase):
+        pass
+
+    class Note(Base):
+        __tablename__ = "notes"
+        number: Mapped[int] = mapped_column(primary_key=True)
+
+    def order():
+        with Session(engine_of(receiver.dsns.run)) as session, session.begin():
+            session.add(Note(number=1))
+            session.execute(jobs.mail.statement(key="a"))
+
+    await asyncio.to_thread(order)
+    with pytest.raises(IntegrityError):
+        await asyncio.to_thread(order)
+    gc.collect()
+    assert "task not submitted" not in caplog.text

@@ -95,6 +95,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "resolveTask": Asked("in_review", body=lambda _: {"outcome": "SUCCEEDED", "evidence": "a ticket"}),
     "retryTask": Asked("ended"),
     "getPermissions": Asked(),
+    "listTaskCauses": Asked(),
     "listQueues": Asked(),
     "pauseQueue": Asked(),
     "resumeQueue": Asked(),
@@ -125,7 +126,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "runSchedule": Asked(),
     "deleteSchedule": Asked(),
 }
-LISTS: Final = {"getPermissions", "listTasks", "listQueues", "listSubscriptions", "listSchedules"}
+LISTS: Final = {"getPermissions", "listTaskCauses", "listTasks", "listQueues", "listSubscriptions", "listSchedules"}
 """They have no ids in their requests. Everybody gets a list of their own."""
 PUBLIC: Final = {
     "/livez",

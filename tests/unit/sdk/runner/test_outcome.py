@@ -131,7 +131,11 @@ def test_an_exceptions_class_is_reported_and_nothing_of_its_text() -> None:
     word = raised(ValueError("payload: 4711"), LIMITS)
     assert word == Broke(Code.HANDLER_RAISED, "ValueError")
     text = judge(word, None, asked=False).result
-    assert evidence(text) == {"reason": "the handler raised an exception", "exception": "ValueError"}
+    assert evidence(text) == {
+        "reason": "the handler raised an exception",
+        "exception": "ValueError",
+        "line": "an unknown line",
+    }
     strange = type("Ä" * 300, (Exception,), {})
     named = raised(strange(), LIMITS)
     assert isinstance(named, Broke)

@@ -1,0 +1,26 @@
+"""Say in one line why a task has not succeeded. Tasks with the same line are counted and repaired together."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_CLASS: Final = re.compile(r"[\w.<>\\]{1,128}", re.ASCII)
+_LINE: Final = re.compile(r"[ -~]{1,200}:[0-9]{1,9}")
+_PATH: Final = re.compile(r"\$[\w.\[\]]{0,200}")
+
+
+def cause_of(error_code: str, outcome: str | None, exception: str | None, line: str | None, at: str | None) -> str:
+    """Return `Class at file:line`, `CODE at $.field`, or else the task's error code.
+
+    The other arguments are the outcome of the last attempt, and the members of its result. The result of a FAILED
+    attempt belongs to the application, so it only counts if it has both a class and a line.
+    """
+    if exception is not None and _CLASS.fullmatch(exception):
+        if line is not None and _LINE.fullmatch(line):
+            return f"{exception} at {line}"
+        if outcome == "UNKNOWN":  # an older worker sends no line
+            return exception
+    if error_code == "INVALID_PAYLOAD" and at is not None and _PATH.fullmatch(at):
+        return f"{error_code} at {at}"
+    return error_code

@@ -1,0 +1,94 @@
+"""Why tasks have failed or need review, and whether a retry has replaced them.
+
+Neither is stored with the task: the cause is in its last attempt, and a retry in the audit. So both are also right for
+tasks that an older node has changed, and ending a task costs nothing more.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from orbit.mysql.statement import Statement
+from orbit.protocol.http.causes import TaskCause, TaskCauses
+from orbit.protocol.http.tasks import TaskState
+from orbit.protocol.json.values import format_time
+from orbit.server.decide.cause import cause_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.transaction import Transaction
+
+STATES: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED)
+COUNTED: Final = 10_000
+"""So many of the newest tasks in each state are counted, so that the cost does not grow with the history."""
+CAUSES: Final = 100
+"""The most causes for each state."""
+
+# A later error code, such as that of a person's decision, replaces the attempt's. MySQL cannot read every number that
+# Orbit accepts, and a result with a cause is small.
+_LAST_ATTEMPT: Final = (
+    "LEFT JOIN attempts AS a FORCE INDEX (uq_attempts_epoch)"
+    " ON a.task_id = t.task_id AND a.epoch = t.attempt_count AND a.error_code = t.error_code"
+)
+_RESULT: Final = "IF(OCTET_LENGTH(a.result) < 65536 AND JSON_VALID(a.result), a.result, NULL)"
+_FACTS: Final = "t.error_code, a.outcome, " + ", ".join(
+    f"JSON_VALUE({_RESULT}, '$.{name}' RETURNING CHAR(256)) AS said_{name}" for name in ("exception", "line", "at")
+)
+_RETRY: Final = "FROM audit FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
+
+OF_TASKS: Final = Statement(
+    f"""
+    SELECT t.task_id, (SELECT details->>'$.new_task_id' {_RETRY} ORDER BY audit_no DESC LIMIT 1), {_FACTS}
+    FROM tasks AS t FORCE INDEX (PRIMARY) {_LAST_ATTEMPT} WHERE t.task_id IN (%s)
+    """,
+    ("task_ids",),
+)
+COUNT: Final = Statement(
+    f"""
+    SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL), MAX(t.updated_at),
+        t.handler, {_FACTS}
+    FROM (
+        SELECT task_id, handler, attempt_count, error_code, updated_at FROM tasks FORCE INDEX (ix_tasks_listed)
+        WHERE queue_id = %s AND application_id = %s AND state = %s
+        ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
+    ) AS t {_LAST_ATTEMPT}
+    GROUP BY t.handler, t.error_code, a.outcome, said_exception, said_line, said_at
+    """,
+    ("queue_id", "application_id", "state"),
+)
+
+
+class Ending(NamedTuple):
+    """What has become of one task. It has no `cause` without an error code. `retry` is the id of its newest retry."""
+
+    cause: str | None
+    retry: str | None
+
+
+async def of_tasks(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Ending]:
+    """Return the cause and the retry of each of these tasks that exists."""
+    rows = await tx.fetch(OF_TASKS, {"task_ids": task_ids}) if task_ids else []
+    return {task_id: Ending(code and cause_of(code, *facts), retry) for task_id, retry, code, *facts in rows}
+
+
+async def count(tx: Transaction, queue_id: str, application_id: str) -> TaskCauses:
+    """Count an application's tasks in a queue by state, handler and cause."""
+    found = TaskCauses(causes=[], incomplete=[])
+    for state in STATES:
+        groups: dict[tuple[str, str], TaskCause] = {}
+        rows = await tx.fetch(COUNT, {"queue_id": queue_id, "application_id": application_id, "state": state.value})
+        for number, retried, newest, handler, code, *facts in sorted(rows, key=lambda row: row[2]):
+            cause, at = cause_of(code or state.value, *facts), format_time(newest)
+            none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)
+            before = groups.get((handler, cause), none)
+            groups[handler, cause] = replace(
+                none, open=before.open + number - int(retried), retried=before.retried + int(retried)
+            )
+        found.causes.extend(sorted(groups.values(), key=lambda one: (-one.open, one.handler, one.cause))[:CAUSES])
+        if len(groups) > CAUSES or sum(row[0] for row in rows) == COUNTED:
+            found.incomplete.append(state)
+    return found
