@@ -1,4 +1,4 @@
-"""The shop's HTTP API. The receiver runs in the same process, and submits the tasks of the outbox."""
+"""The shop's HTTP API. It only needs MySQL, because `receiver work` takes the tasks from the outbox."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,8 +9,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from examples.shop.models import Order, database_url
-from examples.shop.results import on_result_with_webhook
-from receiver import Receiver, outbox
+from examples.shop.tasks import Charge, charge
 
 Number = Annotated[int, Path(gt=0, lt=10**18)]
 Cents = Annotated[int, Body(embed=True, gt=0, lt=10**9)]
@@ -20,8 +19,7 @@ Cents = Annotated[int, Body(embed=True, gt=0, lt=10**9)]
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Any]]:
     engine = create_async_engine(database_url("aiomysql"), pool_recycle=600)
     try:
-        async with Receiver(on_result_with_webhook) as receiver:
-            yield {"sessions": async_sessionmaker(engine), "receiver": receiver}
+        yield {"sessions": async_sessionmaker(engine)}
     finally:
         await engine.dispose()
 
@@ -36,7 +34,7 @@ async def place_order(request: Request, number: Number, cents: Cents) -> dict[st
     try:
         async with request.state.sessions.begin() as session:
             session.add(Order(order_key=key, cents=cents))
-            await session.execute(outbox.task("shop.charge", {"cents": cents}, key=key))
+            await session.execute(charge.statement(Charge(cents), key=key))
     except IntegrityError:
         if (await get_order(request, number))["cents"] != cents:
             raise HTTPException(409, "this order exists with another amount") from None
@@ -50,9 +48,3 @@ async def get_order(request: Request, number: Number) -> dict[str, Any]:
     if order is None:
         raise HTTPException(404, "no such order")
     return {"key": order.order_key, "cents": order.cents, "state": order.state}
-
-
-@app.get("/livez", status_code=204)
-async def livez(request: Request) -> None:
-    if not request.state.receiver.running:
-        raise HTTPException(503, "the receiver has ended")

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -56,7 +55,7 @@ async def order_and_wait() -> None:
 
 async def main() -> None:
     async with asyncio.timeout(60), serve(warehouse) as os.environ["SHOP_WEBHOOK_URL"]:
-        worker = await asyncio.create_subprocess_exec(sys.executable, "-m", "examples.shop.worker")
+        worker = await asyncio.create_subprocess_exec("receiver", "work", "examples.shop.tasks:app")
         try:
             await order_and_wait()
         finally:

@@ -3,14 +3,16 @@
 import asyncio
 import os
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
+from examples.shop import test_orders
 from examples.shop.models import Base, Order, database_url
-from examples.shop.results import on_result, on_result_with_webhook
+from examples.shop.tasks import app
 from receiver.testing import apply, make_event, submitted
 from tests.support.checkout import ROOT
 from tests.support.receiver.process import receiver_variables
@@ -45,17 +47,24 @@ async def test_the_demo_pays_every_order_and_the_migration_fits_the_models(varia
     assert await receiver.sql("SELECT state FROM receiver_outbox") == [{"state": "submitted"}] * 6
 
 
-@pytest.mark.parametrize(("handler", "webhooks"), [(on_result, []), (on_result_with_webhook, ["paid-order-1"])])
-async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(sessions, receiver, handler, webhooks):
+@pytest.mark.usefixtures("sessions")
+async def test_the_test_that_readers_copy_passes(receiver, monkeypatch):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", receiver.dsns.run.render())
+    await asyncio.to_thread(test_orders.test_an_order_is_paid_and_the_warehouse_is_told)
+
+
+@pytest.mark.parametrize("resolved", ["FAILED", "SUCCEEDED"])
+async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(sessions, receiver, resolved):
     async with sessions.begin() as session:
         session.add(Order(order_key="order-1", cents=5))
-    first = make_event(state="NEEDS_REVIEW", key="order-1")
+    charged = partial(make_event, handler="shop.charge", key="order-1")
+    first = charged(state="NEEDS_REVIEW")
     for event, state in (
-        (make_event(), "NEW"),
+        (charged(key="order-2"), "NEW"),
         (first, "NEEDS_REVIEW"),
-        (make_event(key="order-1", retry_of=first.task_id), "SUCCEEDED"),
-        (make_event(state="FAILED", key="order-1", task_id=first.task_id, task_version=2), "SUCCEEDED"),
+        (charged(retry_of=first.task_id, result={"charged_cents": 5}), "SUCCEEDED"),
+        (charged(state=resolved, task_id=first.task_id, task_version=2), "SUCCEEDED"),
     ):
-        await apply(handler, event, dsn=receiver.dsns.run.render())
+        await apply(app, event, dsn=receiver.dsns.run.render())
         assert await receiver.sql("SELECT state FROM orders") == [{"state": state}]
-    assert [one.key for one in await submitted(dsn=receiver.dsns.run.render())] == webhooks
+    assert [one.key for one in await submitted(dsn=receiver.dsns.run.render())] == ["paid-order-1"]

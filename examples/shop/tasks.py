@@ -1,0 +1,58 @@
+"""The shop's tasks, and what their results do to its tables: `receiver work examples.shop.tasks:app`."""
+
+import os
+from dataclasses import asdict, dataclass
+
+import httpx
+from sqlalchemy import Update, update
+
+from examples.shop.models import Order
+from orbit.sdk import TaskContext
+from receiver import App, Event, Transaction
+
+app = App()
+
+
+@dataclass
+class Charge:
+    cents: int
+
+
+@dataclass
+class Receipt:
+    charged_cents: int
+
+
+@dataclass
+class Notice:
+    paid: str | None
+    receipt: Receipt | None
+
+
+@app.task("shop.charge")
+def charge(order: Charge) -> Receipt:
+    return Receipt(order.cents)  # a real shop would call a payment provider
+
+
+@app.task("shop.webhook", idempotent=True, max_attempts=50)
+def tell_warehouse(notice: Notice, context: TaskContext) -> None:
+    """Every attempt has the same key, by which the warehouse recognises a repetition."""
+    headers = {"Idempotency-Key": context.key or context.task_id}
+    httpx.post(os.environ["SHOP_WEBHOOK_URL"], json=asdict(notice), headers=headers).raise_for_status()
+
+
+@charge.on_success
+async def paid(transaction: Transaction, event: Event, receipt: Receipt | None) -> None:
+    """The receipt is None if a person has resolved the task without one."""
+    if await transaction.execute(new_state(event)):
+        await transaction.execute(tell_warehouse.statement(Notice(event.key, receipt), key=f"paid-{event.key}"))
+
+
+@charge.on_failure
+async def not_paid(transaction: Transaction, event: Event) -> None:
+    await transaction.execute(new_state(event))
+
+
+def new_state(event: Event) -> Update:
+    """The key exists before the task, and a manual retry keeps it. A success is final."""
+    return update(Order).where(Order.order_key == event.key, Order.state != "SUCCEEDED").values(state=event.state)
