@@ -175,7 +175,7 @@ ONLY ?=
 HANDLER ?= orm
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=django
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=app
 	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $(HANDLER)
 
 SEQUENCES ?= 100

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.chaos.checker import violations
-from tests.support.chaos.history import UNCONFIRMED, History, InboxRow, Orders, Snapshot, Told, ViewRow
+from tests.support.chaos.history import UNCONFIRMED, Call, History, InboxRow, Orders, Snapshot, Told, ViewRow
 from tests.support.wire.events import an_event
 from toxiproxy import Entry, Journal, Point
 
@@ -50,6 +50,8 @@ RIGHT = History(
         connection("SET", "INSERT", "error", "ROLLBACK", *STORING[1:], "OK"),
         connection(*STORING, "OK", "SELECT", "COMMIT", "OK"),  # a group of known events
     ],
+    # The task of an even order is idempotent.
+    calls=[Call("order-1", "a", "FAILED"), Call("order-1", "b", None), *(Call("order-2", one, None) for one in "cd")],
 )
 
 
@@ -68,6 +70,8 @@ def test_a_right_run_violates_nothing() -> None:
         (replace(RIGHT, ended={EVENT.task_id: (EVENT.task_version + 1, EVENT.state)}), "every_end_has_its_event"),
         (replace(RIGHT, orders=Orders({1}, tasks={EVENT.task_id: "order-1"})), "committed_orders_have_their_tasks"),
         (replace(RIGHT, orders=Orders(tasks={EVENT.task_id: "order-5"})), "other_orders_have_no_tasks"),
+        (replace(RIGHT, calls=[*RIGHT.calls, Call("order-1", "e", "SUCCEEDED")]), "only_idempotent_tasks_run_again"),
+        (replace(RIGHT, calls=[Call("ship-2", one, "UNKNOWN") for one in "ab"]), "only_idempotent_tasks_run_again"),
         (replace(RIGHT, ended={}), "every_end_has_its_event"),
         (replace(RIGHT, accepted=frozenset()), "every_end_has_its_event"),
         (replace(RIGHT, connections=[connection(*STORING, "lost OK", "INSERT")]), "doubt_ends_its_connection"),

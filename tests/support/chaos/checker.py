@@ -12,7 +12,7 @@ from itertools import pairwise
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from tests.support.chaos.orders import FIRST, SECOND
+from tests.support.chaos.orders import FIRST, SECOND, is_idempotent
 from toxiproxy import Point
 
 if TYPE_CHECKING:
@@ -189,6 +189,13 @@ def other_orders_have_no_tasks(history: History) -> Iterator[str]:
             yield f"{key} has a task, but its order was not committed"
 
 
+def only_idempotent_tasks_run_again(history: History) -> Iterator[str]:
+    """A task that is not idempotent runs once. Calls that raise WorkerFailure have no effect and do not count."""
+    for key, count in Counter(call.key for call in history.calls if call.said != "FAILED").items():
+        if count > 1 and not is_idempotent(key):
+            yield f"{key} is not idempotent, but ran {count} times"
+
+
 INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
     {
         one.__name__: one
@@ -207,6 +214,7 @@ INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
             every_end_has_its_event,
             committed_orders_have_their_tasks,
             other_orders_have_no_tasks,
+            only_idempotent_tasks_run_again,
         )
     }
 )

@@ -51,6 +51,14 @@ class Told(NamedTuple):
     event_id: str
 
 
+class Call(NamedTuple):
+    """One call of a task's function. `said` is its outcome, or None if the call was cut off."""
+
+    key: str
+    attempt_id: str
+    said: str | None
+
+
 class Orders(NamedTuple):
     """The numbers of the orders that are committed in the end, and of those that a restore has taken back.
 
@@ -80,6 +88,7 @@ class History:
     connections: Sequence[Sequence[Entry]] = ()
     taken_back: Mapping[str, int] = field(default_factory=dict)
     orders: Orders = field(default_factory=Orders)
+    calls: Sequence[Call] = ()
     _parsed: dict[str, Event] = field(default_factory=dict, repr=False)
 
     @property

@@ -2,6 +2,8 @@
 
 ATTEMPTS = 4
 HANDLERS = ("chaos.async", "chaos.sync")
+NOBODY = "chaos.nobody"
+"""A handler that no worker has. Its tasks are cancelled."""
 FIRST, SECOND = "order-", "ship-"
 
 
@@ -14,8 +16,17 @@ def second_tasks(event):
     """Those of the task that follows each result of a first task. After a review, it is written a second time."""
     if not (event.key or "").startswith(FIRST):
         return []
-    number = int(event.key.removeprefix(FIRST))
-    return [_task(HANDLERS[1], f"{SECOND}{number}", number // 2)]
+    return [_second_task(int(event.key.removeprefix(FIRST)))]
+
+
+def is_idempotent(key):
+    """Whether the application has allowed this task of an order to run again after an unknown effect."""
+    make = first_task if key.startswith(FIRST) else _second_task
+    return make(int(key.rpartition("-")[2]))["idempotent"]
+
+
+def _second_task(number):
+    return _task(HANDLERS[1], f"{SECOND}{number}", number // 2)
 
 
 def _task(handler, key, luck):

@@ -19,6 +19,7 @@ from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.history import History, Snapshot, connections_of
+from tests.support.chaos.orders import NOBODY
 from tests.support.chaos.schedule import Planned, plan
 from tests.support.chaos.work import Handlers, account, expected, persist, submit
 from tests.support.chaos.world import IMPATIENT, World
@@ -36,8 +37,6 @@ PAUSE_S: Final = 0.2
 LOOK_S: Final = 1.0
 DRAIN_S: Final = 300.0
 CLOSE_S: Final = 5.0
-NOBODY: Final = "chaos.nobody"
-"""A handler that no worker has. Its tasks are cancelled."""
 
 
 @dataclass
@@ -54,6 +53,8 @@ class Run:
     tasks: list[str] = field(default_factory=list)
     placed: int = 0
     rolled_back: int = 0
+    killed: int = 0
+    """How many processes of the receivers have ended by SIGKILL."""
     reviewed: set[str] = field(default_factory=set)
     snapshots: list[Snapshot] = field(default_factory=list)
     violations: dict[str, list[str]] = field(default_factory=dict)
@@ -87,6 +88,10 @@ class Run:
             "rows_doubled": len(wrong.get("no_row_doubled", ())),
             "acked_uncommitted": len(wrong.get("acknowledged_is_committed", ())),
             "faults_fired": f"{self.fired}/{len(self.planned)}",
+            "receivers_killed": self.killed,
+            "calls": len(history.calls),
+            "calls_cut_off": sum(call.said is None for call in history.calls),
+            "ran_twice": len(wrong.get("only_idempotent_tasks_run_again", ())),
         }
         return " ".join(f"{name}={value}" for name, value in facts.items())
 
@@ -106,8 +111,9 @@ async def chaos(
     say(f"seed {seed}, {len(run.planned)} faults planned:")
     for one in run.planned:
         say(f"  {one}")
+    world = World(folder, handler)
     try:
-        await _everything(run, Handlers(random.Random(seed)), World(folder, handler))
+        await _everything(run, Handlers(random.Random(seed), world.calls_file), world)
     except (UnfiredFault, UnrecognisedTraffic) as error:
         # The proxies say this at their end.
         if run.history is None:
@@ -126,7 +132,8 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
             await stack.enter_async_context(OrbitClient(relay.url, world.credentials)) for relay in world.relays
         ]
         async with AsyncExitStack() as workers:
-            for relay in world.relays:
+            # The processes of `receiver work` are the only workers, so that their faults hit running tasks.
+            for relay in world.relays if world.command == "consume" else ():
                 client = OrbitClient(relay.url, world.credentials, limits=IMPATIENT)
                 await workers.enter_async_context(client)
                 await workers.enter_async_context(running(handlers.runner(), client, stop_s=10.0, alone=False))
@@ -153,6 +160,7 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
             ended=await asyncio.to_thread(look.ended, world.platform_dsn, world.queue_id),
             accepted=frozenset(run.tasks),
             connections=[one for proxy in world.proxies["receiver"] for one in connections_of(proxy)],
+            calls=handlers.calls(),
         )
         run.violations |= violations(run.history)
         await _account(run, direct[0], handlers)
@@ -253,7 +261,8 @@ async def _stop(run: Run, world: World) -> None:
         if (code := await member.ended(process)) != 0:
             run.violations.setdefault("ends_in_order", []).append(f"a receiver ended with {code}: {process.noise}")
         for ended, code in member.runs:
-            if code not in {0, -signal.SIGKILL} and any(line["message"] == "consuming" for line in ended.log):
+            run.killed += code == -signal.SIGKILL
+            if code not in {0, -signal.SIGKILL} and any(map(member.started, ended.log)):
                 run.violations.setdefault("ends_in_order", []).append(f"a receiver ended by itself: {ended.noise}")
     left: list[str] = []
 
@@ -272,7 +281,7 @@ async def _account(run: Run, client: OrbitClient, handlers: Handlers) -> None:
     """Check the calls of the workers against the platform's attempts."""
     attempts = {task_id: (await client.list_attempts(task_id)).attempts for task_id in run.tasks}
     try:
-        account(handlers, [one for of_task in attempts.values() for one in of_task])
+        account(handlers.calls(), [one for of_task in attempts.values() for one in of_task])
         for task_id, of_task in attempts.items():
             found = await client.get_task(task_id)
             state = TaskState.NEEDS_REVIEW if task_id in run.reviewed else found.state

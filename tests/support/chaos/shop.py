@@ -13,6 +13,7 @@ HANDLERS = {
     "orm": {"RECEIVER_HANDLER": f"{__name__}:on_result"},
     "batch": {"RECEIVER_HANDLER": f"{__name__}:batches"},
     "django": {"DJANGO_SETTINGS_MODULE": "tests.support.django_site.settings"},
+    "app": {"RECEIVER_HANDLER": "tests.support.chaos.app:app"},
 }
 """The receivers' variables for each kind of handler."""
 
@@ -67,15 +68,18 @@ def create_tables(dsn):
             cursor.execute(str(CreateTable(table).compile(dialect=mysql.dialect())))
 
 
-async def on_result(transaction, event):
+async def book(session, event):
     """Count and book a result. The flush is left to the receiver."""
-    session = transaction.session
     order = await session.get(Order, event.task_id, with_for_update=True) or Order(task_id=event.task_id, results=0)
     order.state = event.state
     order.results += 1
     session.add(Booking(event_id=event.event_id, order=order))
+
+
+async def on_result(transaction, event):
+    await book(transaction.session, event)
     for task in second_tasks(event):
-        await session.execute(outbox.task(**task))
+        await transaction.session.execute(outbox.task(**task))
 
 
 batches = Router()

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-import threading
-from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import UNSET, Raw
@@ -15,26 +13,27 @@ from orbit.protocol.http.tasks import RecoverySafety, RetryPolicy, SubmitTask, T
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, TaskContext, TransportError, WorkerFailure, WorkerRunner
 from orbit.sdk.session.supervise import Timing
+from tests.support.chaos.history import Call
 from tests.support.chaos.orders import ATTEMPTS, HANDLERS
 from tests.support.platform.clients import task
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
 
     from orbit.protocol.http.history import AttemptRecord
 
 LONG_S: Final = 2.5  # of a lease of six seconds, which is renewed after a third of it
 QUIET_S: Final = 120.0
+CALLS_VARIABLE: Final = "CHAOS_CALLS_FILE"
 
 
 @dataclass
 class Handlers:
-    """What was called, and what each call said; by attempt."""
+    """The tasks' functions. They note each call in a file, which neither SIGKILL nor a restore takes back."""
 
     dice: random.Random
-    said: dict[str, str] = field(default_factory=dict)
-    calls: Counter[str] = field(default_factory=Counter)
-    lock: threading.Lock = field(default_factory=threading.Lock)
+    file: Path
 
     def runner(self) -> WorkerRunner:
         """A worker for both handlers, one in the event loop and one in threads."""
@@ -43,20 +42,30 @@ class Handlers:
             runner.handler(name, version="v1", payload_version="v1")(function)
         return runner
 
+    def calls(self) -> list[Call]:
+        """The calls of all processes that have used the file."""
+        lines = [line.split() for line in self.file.read_text().splitlines()] if self.file.exists() else []
+        said = {attempt_id: word for word, attempt_id, _ in lines if word != "began"}
+        return [Call(key, attempt_id, said.get(attempt_id)) for word, attempt_id, key in lines if word == "began"]
+
+    def note(self, context: TaskContext, word: str) -> None:
+        """Append a line with one write, so that the lines of several processes do not mix."""
+        with self.file.open("ab", buffering=0) as file:
+            file.write(f"{word} {context.attempt_id} {context.key}\n".encode())
+
     def begin(self, context: TaskContext) -> float:
-        with self.lock:
-            self.calls[context.attempt_id] += 1
-            return self.dice.random()
+        self.note(context, "began")
+        return self.dice.random()
 
     def end(self, context: TaskContext, luck: float) -> str:
         """Fail now and then, raise now and then."""
         if luck < 0.1:
-            self.said[context.attempt_id] = "FAILED"
+            self.note(context, "FAILED")
             raise WorkerFailure("UNLUCKY", retryable=True)
         if luck < 0.25:
-            self.said[context.attempt_id] = "UNKNOWN"
+            self.note(context, "UNKNOWN")
             raise ValueError
-        self.said[context.attempt_id] = "SUCCEEDED"
+        self.note(context, "SUCCEEDED")
         return context.attempt_id
 
     async def in_loop(self, payload: bool, context: TaskContext) -> str:
@@ -118,16 +127,17 @@ def expected(found: Task, attempts: list[AttemptRecord]) -> TaskState:
     return state
 
 
-def account(handlers: Handlers, attempts: Iterable[AttemptRecord]) -> None:
+def account(calls: Sequence[Call], attempts: Iterable[AttemptRecord]) -> None:
     """Every call belongs to a started attempt, nobody was called twice, and what was said is what stands there."""
     by_id = {one.attempt_id: one for one in attempts}
-    assert set(handlers.calls.values()) <= {1}
-    for attempt_id in handlers.calls:
+    said = {call.attempt_id: call.said for call in calls}
+    assert len(said) == len(calls), "two calls in one attempt"
+    for attempt_id in said:
         assert by_id[attempt_id].started_at is not UNSET, "a call without a start"
     for attempt_id, one in by_id.items():
-        called = attempt_id in handlers.calls
+        called = attempt_id in said
         if one.outcome in ("SUCCEEDED", "FAILED") and called:
-            assert handlers.said[attempt_id] == one.outcome
+            assert said[attempt_id] == one.outcome
         elif one.outcome == "FAILED":
             assert (one.error_code, one.retryable) == ("HANDLER_NOT_CALLED", True)
         else:

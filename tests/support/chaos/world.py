@@ -20,6 +20,7 @@ from orbit.server.records.migrate import migrate
 from receiver.setup.install import init
 from tests.support.chaos import shop
 from tests.support.chaos.history import Told
+from tests.support.chaos.work import CALLS_VARIABLE
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.clients import subscribe
 from tests.support.platform.nodes import NodeProcess, fresh_credentials
@@ -54,7 +55,10 @@ IMPATIENT: Final = Limits(task_lease_s=TASK_LEASE_S, control_s=3.0, heartbeat_s=
 class Member:
     """A receiver that is started again whenever it ends, as a service manager does."""
 
-    def __init__(self, variables: Mapping[str, str]) -> None:
+    def __init__(self, command: str, variables: Mapping[str, str]) -> None:
+        self._command = command
+        self.started = message("working" if command == "work" else "consuming")
+        """Matches the line that ends a start. Before it, a process may give up because a server is away."""
         self._variables = variables
         self._stopping = False
         self._task: asyncio.Task[None] | None = None
@@ -66,7 +70,7 @@ class Member:
     async def run(self) -> None:
         """Keep it running until `stop`."""
         while not self._stopping:
-            async with ReceiverProcess("consume", variables=self._variables) as process:
+            async with ReceiverProcess(self._command, variables=self._variables) as process:
                 self.process = process
                 code, _ = await process.ended(float("inf"))
                 self.runs.append((process, code))
@@ -74,7 +78,7 @@ class Member:
 
     async def consuming(self) -> ReceiverProcess:
         """Wait until a process consumes, and return it."""
-        return await self._having(message("consuming"))
+        return await self._having(self.started)
 
     async def storing(self) -> ReceiverProcess:
         """Wait until a process has stored an event, and return it."""
@@ -116,6 +120,8 @@ class World:
     def __init__(self, folder: Path, handler: str = "orm") -> None:
         self._handler = handler
         self._folder = folder
+        self.command = "work" if handler == "app" else "consume"
+        self.calls_file = folder / "calls.log"
         self._stack = AsyncExitStack()
         self.nodes: list[NodeProcess] = []
         self.relays: list[FrameRelay] = []
@@ -181,7 +187,8 @@ class World:
                 dsn=await self._through("receiver", accounts.run),
                 subscription_id=self.subscription_id,
             )
-            member = Member({**variables, **shop.HANDLERS[self._handler], "RECEIVER_AUTO_REPLAY": "1"})
+            variables |= {"RECEIVER_AUTO_REPLAY": "1", CALLS_VARIABLE: str(self.calls_file)}
+            member = Member(self.command, variables | shop.HANDLERS[self._handler])
             self.members.append(member)
             running = asyncio.create_task(member.run(), name=f"receiver-{number}")
             self._stack.push_async_callback(_end, running)
