@@ -24,7 +24,6 @@ def place_order(number: Number, cents: Cents) -> dict[str, Any]:
     try:
         with sessions.begin() as session:
             session.add(Order(order_key=key, cents=cents))
-            session.flush()  # a repeated order ends here, before it has a task
             session.execute(charge.statement(Charge(cents), key=key))
     except IntegrityError:
         if get_order(number)["cents"] != cents:
