@@ -1,7 +1,7 @@
 """Read and check all settings of the receiver, before any connection is opened.
 
-docs/receiver.md lists the variables. The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The
-messages name the variable, but not its value.
+docs/reference/receiver.md lists the variables. The functions raise SettingsError, InvalidDSN or InvalidConfiguration.
+The messages name the variable, but not its value.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@
     runner = WorkerRunner(concurrency=4)     # a worker that runs your handlers
     client.dial_worker(registration)         # WorkerConnection: direct access to the worker protocol
 
-It needs no database driver and nothing from the server. docs/sdk.md explains the guarantees. `orbit.sdk.testing` helps
-to test handlers.
+It needs no database driver and nothing from the server. docs/reference/sdk.md explains the guarantees.
+`orbit.sdk.testing` helps to test handlers.
 """
 
 from __future__ import annotations

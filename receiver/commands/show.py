@@ -127,7 +127,7 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     body = body_of(stored.event, stored.sha256)
     found = members_of(stored) | {"sha256": word(stored.sha256)}
     if ID_IN_TEXT in found:
-        say("the row and its text have different ids; docs/stored-events.md says what to do about event_foreign")
+        say("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
     intact = body is not Body.CHANGED and ID_IN_TEXT not in found
     said = {"intact": intact} | ({"pruned": True} if body is Body.PRUNED else {})
     found |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}

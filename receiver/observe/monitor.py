@@ -1,6 +1,6 @@
 """The pages for monitoring a running receiver: `/metrics`, `/livez` and `/readyz`.
 
-docs/metrics.md explains each metric and each check.
+docs/reference/metrics.md explains each metric and each check.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def for_problem(problem: Problem) -> str:
 def for_variable(message: str) -> str:
     """Return what to do about an environment variable. The message begins with its name."""
     name = message.partition(":")[0].removesuffix("_FILE")
-    return _VARIABLES.get(name, "correct it; docs/receiver.md lists all variables")
+    return _VARIABLES.get(name, "correct it; docs/reference/receiver.md lists all variables")
 
 
 def for_subscription(error: Exception) -> str:

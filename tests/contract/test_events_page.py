@@ -1,4 +1,4 @@
-"""docs/protocol-events.md: its tables are those of the code, its examples a conversation that both ends accept."""
+"""docs/reference/protocol-events.md: its tables are those of the code, and both ends accept its examples."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from orbit.protocol.session.frame import ACK, ERROR
 from tests.support.contract.corpus import SchemaCorpus
 from tests.support.contract.pages import Conversation, Page, replay
 
-PAGE = Page("protocol-events.md")
+PAGE = Page("reference/protocol-events.md")
 CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("events.schema.json"))
 VOCABULARY = event_frames.VOCABULARY
 CONVERSATIONS = PAGE.conversations(VOCABULARY)

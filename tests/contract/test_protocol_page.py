@@ -1,4 +1,4 @@
-"""docs/protocol.md: its tables are those of the code, its conversations ones that both ends accept."""
+"""docs/reference/protocol.md: its tables are those of the code, its conversations ones that both ends accept."""
 
 from __future__ import annotations
 

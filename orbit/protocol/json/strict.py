@@ -1,7 +1,7 @@
 """Parse strict JSON and write canonical JSON. Numbers keep their exact text.
 
-This is RFC 8259 with the additional rules of the protocols (docs/protocol.md, "Messages"): only UTF-8 without a
-byte order mark, no duplicate keys (compared after unescaping), no unpaired surrogates, no NaN or Infinity, and limits
+This is RFC 8259 with the additional rules of the protocols (docs/reference/protocol.md, "Messages"): only UTF-8 without
+a byte order mark, no duplicate keys (compared after unescaping), no unpaired surrogates, no NaN or Infinity, and limits
 for size and depth. The parser is that of the standard library, with additional checks. Each check is one pass in C, so
 time and memory are always proportional to the size. A number becomes a `Number` (`msgspec.Raw`) with its exact text,
 and Python's limit for integer digits does not apply.

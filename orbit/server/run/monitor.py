@@ -1,4 +1,4 @@
-"""The metrics of one node, and of the database that all nodes share. docs/metrics.md explains each."""
+"""The metrics of one node, and of the database that all nodes share. docs/reference/metrics.md explains each."""
 
 from __future__ import annotations
 

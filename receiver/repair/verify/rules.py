@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Problem(StrEnum):
-    """All problems that `receiver verify` can find. docs/stored-events.md says what to do about each."""
+    """All problems that `receiver verify` can find. docs/reference/stored-events.md says what to do about each."""
 
     EVENT_CHANGED = "event_changed"
     """The text of a stored event does not match its digest."""

@@ -1,4 +1,4 @@
-"""`orbit schedule`, and the examples of docs/schedules.md."""
+"""`orbit schedule`, and the examples of docs/reference/schedules.md."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ async def client(node: Node, credentials: dict[str, Any], tmp_path: Path) -> Asy
 
 
 def examples(language: str) -> str:
-    return "".join(re.findall(f"```{language}\n(.*?)```", (ROOT / "docs/schedules.md").read_text(), re.DOTALL))
+    return "".join(
+        re.findall(f"```{language}\n(.*?)```", (ROOT / "docs/reference/schedules.md").read_text(), re.DOTALL)
+    )
 
 
 async def test_the_commands_of_the_manual(orbit: Shell, client: OrbitClient) -> None:

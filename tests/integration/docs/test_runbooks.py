@@ -53,7 +53,7 @@ async def test_a_repair_leaves_other_receivers_alone(receiver, verb, events, vie
     assert [len(table) for table in others] == [4, 4]
 
     ids = {"RECORDED_EVENT_ID": an_id(1), "EVENT_ID_IN_TEXT": an_id(3), "TASK_ID": TASK}
-    for statement in statements("stored-events.md", verb, RECEIVER_NAME=NAME, QUEUE_ID=QUEUE, **ids):
+    for statement in statements("reference/stored-events.md", verb, RECEIVER_NAME=NAME, QUEUE_ID=QUEUE, **ids):
         await receiver.sql(statement)
 
     assert await rows(receiver, mine=False) == others
@@ -110,7 +110,7 @@ async def test_a_changed_event_is_replaced_without_being_applied_again(receiver,
     views = await receiver.views()
 
     ids = {"RECEIVER_NAME": NAME, "QUEUE_ID": QUEUE, "CHANGED_EVENT_ID": an_id(changed)}
-    for statement in statements("stored-events.md", "DELETE", **ids):
+    for statement in statements("reference/stored-events.md", "DELETE", **ids):
         await receiver.sql(statement)
 
     assert len(await receiver.inbox()) == 1

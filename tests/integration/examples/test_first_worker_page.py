@@ -1,4 +1,4 @@
-"""docs/first-worker.md, followed to the letter: its worker is run, and each of its commands, in their order."""
+"""docs/reference/first-worker.md, followed to the letter: its worker is run, and each of its commands, in order."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.long
 
-PAGE = (ROOT / "docs" / "first-worker.md").read_text()
+PAGE = (ROOT / "docs/reference/first-worker.md").read_text()
 CLOSING_LINE = r"worker_drained=true started=5 confirmed=5 running=0"
 
 

@@ -1,4 +1,4 @@
-"""An application's Alembic project beside the receiver's tables, with the lines of docs/library.md."""
+"""An application's Alembic project beside the receiver's tables, with the lines of docs/reference/library.md."""
 
 import asyncio
 

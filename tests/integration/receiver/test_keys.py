@@ -28,7 +28,7 @@ KEY = '<i>Order","17\\%&'
 LABELS = {"shop": "<i>北", "key": "another"}
 INDEX, FAILURES, SEEN, CHANGES = (
     one.replace("'NAME'", f"'{NAME}'").replace("QUEUE_ID", QUEUE_ID)
-    for one in re.findall(r"```sql\n(.*?);\n```", Page("keys.md").text, re.DOTALL)
+    for one in re.findall(r"```sql\n(.*?);\n```", Page("reference/keys.md").text, re.DOTALL)
 )
 
 

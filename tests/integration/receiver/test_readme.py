@@ -1,4 +1,4 @@
-"""The way to a running receiver in docs/receiver.md, followed to the letter."""
+"""The way to a running receiver in docs/reference/receiver.md, followed to the letter."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
 
-SECTION = (ROOT / "docs/receiver.md").read_text().split("## Run the receiver\n", 1)[1].split("\n## ", 1)[0]
+SECTION = (ROOT / "docs/reference/receiver.md").read_text().split("## Run the receiver\n", 1)[1].split("\n## ", 1)[0]
 SQL, PREPARE, CONSUME = re.findall(r"```(?:sql|sh)\n(.*?)```", SECTION, re.DOTALL)[:3]
 
 

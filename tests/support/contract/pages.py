@@ -63,7 +63,7 @@ class Page:
         return found
 
 
-WORKER_PAGE = Page("protocol.md", "../tests/contract/worker-conversations.md")
+WORKER_PAGE = Page("reference/protocol.md", "../tests/contract/worker-conversations.md")
 
 
 def replay(vocabulary: Vocabulary, conversation: Conversation) -> tuple[list[Push], tuple[str, ...]]:

@@ -200,7 +200,7 @@ def read_websocket(data: bytes) -> None:
 
 def _json_of_pages() -> list[bytes]:
     """Every JSON example of the documentation."""
-    pages = sorted([*DOCS.glob("*.md"), *DOCS.parent.glob("tests/contract/*.md")])
+    pages = sorted([*DOCS.rglob("*.md"), *DOCS.parent.glob("tests/contract/*.md")])
     blocks = (page.read_text("utf-8").split("```json")[1:] for page in pages)
     return [block.partition("\n")[2].partition("```")[0].encode() for found in blocks for block in found]
 

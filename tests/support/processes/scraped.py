@@ -31,6 +31,8 @@ class Scraped(dict[str | tuple[str, ...], float]):
 
 
 def documented(prefix: str) -> dict[str, set[str]]:
-    """The same from the tables in docs/metrics.md."""
-    rows = re.findall(r"^\| `(\w+)(?:\{([\w, ]+)\})?` \|", (ROOT / "docs/metrics.md").read_text(), re.MULTILINE)
+    """The same from the tables in docs/reference/metrics.md."""
+    rows = re.findall(
+        r"^\| `(\w+)(?:\{([\w, ]+)\})?` \|", (ROOT / "docs/reference/metrics.md").read_text(), re.MULTILINE
+    )
     return {name: set(filter(None, labels.split(", "))) for name, labels in rows if name.startswith(prefix)}

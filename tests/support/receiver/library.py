@@ -1,4 +1,4 @@
-"""The examples of docs/library.md."""
+"""The examples of docs/reference/library.md."""
 
 import re
 
@@ -7,7 +7,7 @@ from sqlalchemy import NullPool, create_engine
 from tests.support.checkout import ROOT
 
 HANDLER, LIFESPAN, TEST, WITH_FILTER, WITH_METADATA = re.findall(
-    r"```python\n(.*?)```", (ROOT / "docs/library.md").read_text(), re.DOTALL
+    r"```python\n(.*?)```", (ROOT / "docs/reference/library.md").read_text(), re.DOTALL
 )
 
 

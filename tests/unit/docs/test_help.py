@@ -88,7 +88,7 @@ def commands_of(page: str) -> Iterator[str]:
 
 
 IN_PAGES = sorted(
-    {one for page in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")] for one in commands_of(page.read_text())}
+    {one for page in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")] for one in commands_of(page.read_text())}
 )
 
 

@@ -36,7 +36,9 @@ def test_every_link_leads_somewhere(page: Path) -> None:
 
 
 def test_the_index_has_every_page() -> None:
-    assert {page.name for page in DOCS.glob("*.md")} - set(links(DOCS / "README.md")) == {"README.md"}
+    assert {str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md")} - set(links(DOCS / "README.md")) == {
+        "README.md"
+    }
 
 
 def test_every_alert_leads_to_its_own_section() -> None:

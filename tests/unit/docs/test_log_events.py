@@ -1,4 +1,4 @@
-"""The table of log events in docs/metrics.md has every event of a receiver and a node, and no other."""
+"""The table of log events in docs/reference/metrics.md has every event of a receiver and a node, and no other."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-PAGE: Final = (ROOT / "docs/metrics.md").read_text()
+PAGE: Final = (ROOT / "docs/reference/metrics.md").read_text()
 PARTS: Final = ("receiver", "orbit/server", "orbit/runtime")
 LEVELS: Final = {"debug", "info", "warning", "error", "exception", "critical"}
 EACH_OUTCOME: Final = {f"event {outcome}" for outcome in Outcome}

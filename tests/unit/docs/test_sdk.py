@@ -1,4 +1,4 @@
-"""The reference lists of docs/sdk.md are those of the code."""
+"""The reference lists of docs/reference/sdk.md are those of the code."""
 
 import inspect
 import re
@@ -11,7 +11,7 @@ from orbit.sdk.runner.counts import RunnerCounts
 from orbit.sdk.runner.outcome import Code
 from tests.support.checkout import ROOT
 
-PAGE = (ROOT / "docs" / "sdk.md").read_text()
+PAGE = (ROOT / "docs/reference/sdk.md").read_text()
 
 
 def test_the_tree_has_every_public_error():

@@ -1,4 +1,4 @@
-"""docs/receiver.md names every setting of MySQL that a start checks."""
+"""docs/reference/receiver.md names every setting of MySQL that a start checks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ EXPLAINING = {"version_comment"}
 
 
 def test_the_page_has_every_setting() -> None:
-    section = (ROOT / "docs/receiver.md").read_text().split("## MySQL settings\n", 1)[1].split("\n#", 1)[0]
+    section = (ROOT / "docs/reference/receiver.md").read_text().split("## MySQL settings\n", 1)[1].split("\n#", 1)[0]
     rows = {name for row in re.findall(r"^\| (`.*?) \|", section, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}
     assert rows == set(JUDGED) - EXPLAINING
     assert {problem.variable for problem in judge(WRONG, Requirements())} == rows - {

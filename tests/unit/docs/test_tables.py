@@ -1,4 +1,4 @@
-"""docs/tables.md has the tables, columns, types and primary keys of the receiver's schema."""
+"""docs/reference/tables.md has the tables, columns, types and primary keys of the receiver's schema."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sqlalchemy.dialects import mysql
 from receiver import metadata
 from tests.support.checkout import ROOT
 
-_, *PARTS = re.split(r"^## (\w+)$", (ROOT / "docs/tables.md").read_text(), flags=re.MULTILINE)
+_, *PARTS = re.split(r"^## (\w+)$", (ROOT / "docs/reference/tables.md").read_text(), flags=re.MULTILINE)
 SECTIONS = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
 
 

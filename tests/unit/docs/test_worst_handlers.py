@@ -1,4 +1,4 @@
-"""The mistakes in handlers that docs/sdk.md warns of have the consequences that it names."""
+"""The mistakes in handlers that docs/reference/sdk.md warns of have the consequences that it names."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ def test_nothing_announces_a_commit_whose_answer_is_lost(observe, plugin, commit
 @pytest.mark.parametrize("site", SITES)
 def test_a_thousand_calls_leave_no_objects_or_threads_behind(observe, site, way):
     # The plain run takes as long again, so it only runs if there is something to compare.
-    # watson connects a signal in each new thread, and Django keeps a finalizer for that. docs/django.md says so.
+    # watson connects a signal in each new thread, and Django keeps a finalizer for that (docs/reference/django.md).
     plugins = tuple(plugin for plugin in SITES[site] if plugin != "watson")
     left = observe("memory", way, plugins)
     assert left == {} or left.keys() <= observe("memory", "plain", plugins).keys(), left

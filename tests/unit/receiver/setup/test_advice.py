@@ -20,7 +20,7 @@ def test_variables_are_recognised_at_the_beginning_of_the_message() -> None:
     assert for_variable("ORBIT_SUBSCRIPTION_ID: is not set") == "run: receiver init --subscribe"
     assert "mysql://" in for_variable("ORBIT_RECEIVER_DSN_FILE: is empty")
     assert "operator" in for_variable("ORBIT_CREDENTIALS_FILE: is not set")
-    assert "docs/receiver.md" in for_variable("RECEIVER_NAME: must be shorter")
+    assert "docs/reference/receiver.md" in for_variable("RECEIVER_NAME: must be shorter")
 
 
 def test_only_a_wrong_subscription_is_created_again() -> None:

@@ -1,4 +1,4 @@
-"""docs/http.md: a real node answers the requests on the page as the page says."""
+"""docs/reference/http.md: a real node answers the requests on the page as the page says."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.contract.pages import Page
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Api
 
-PAGE = Page("http.md")
+PAGE = Page("reference/http.md")
 QUEUE = "0a1b2c3d4e5f60718293a4b5c6d7e8f9"
 EXAMPLE = re.compile(
     r"^```http\n(\w+) (\S+)\n((?:[\w-]+: [^\n]*\n)*)\n?(.*?)^```\n\n```json (\d+)\n(.*?)^```$", re.MULTILINE | re.DOTALL

@@ -192,7 +192,7 @@ def test_the_document_says_what_a_submit_may_hold() -> None:
 
 
 def test_the_page_about_the_interface_lists_every_operation() -> None:
-    page = (ROOT / "docs" / "http.md").read_text()
+    page = (ROOT / "docs/reference/http.md").read_text()
     listed = re.findall(r"^\| `(\w+) (\S+)` \| (.+?) \| (.+?) \|", page, re.MULTILINE)
 
     assert listed == [

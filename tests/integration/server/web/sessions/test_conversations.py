@@ -1,4 +1,4 @@
-"""The conversations of docs/protocol.md and docs/protocol-events.md, held with a real node.
+"""The conversations of docs/reference/protocol.md and docs/reference/protocol-events.md, held with a real node.
 
 The client's frames are sent as they stand on the page. The node's have the same members and values; only ids, secrets
 and times are its own. What happens between two frames, such as a cancellation, is done by the test after the frame
@@ -34,7 +34,7 @@ QUEUE = "0a1b2c3d4e5f60718293a4b5c6d7e8f9"
 SUBSCRIPTION = "5b1f7c0e9d2a4c38b6a1f0e2d3c4b5a6"
 TASK = "70000000000000000000000000000001"
 A_TASK, LOST, AGAIN, ZOMBIE, REFUSED = WORKER_PAGE.conversations(worker_frames.VOCABULARY)
-CONSUMED, RECONNECTED, UNKNOWN = Page("protocol-events.md").conversations(event_frames.VOCABULARY)
+CONSUMED, RECONNECTED, UNKNOWN = Page("reference/protocol-events.md").conversations(event_frames.VOCABULARY)
 
 
 class Talk:
