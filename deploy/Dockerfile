@@ -18,6 +18,7 @@ ENV PATH=/opt/result-inbox/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=
 # Numeric, so that Kubernetes can check `runAsNonRoot`.
 USER 10001:10001
 # `receiver consume` and `orbit serve` drain for 10 seconds. Give them 20: docker stop --time 20.
+# `receiver work` needs up to 28 seconds, so give it 35.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["receiver"]
 CMD ["consume"]

@@ -1,6 +1,6 @@
 """A fault proxy for MySQL and for WebSockets, for tests and demonstrations only.
 
-It imports nothing from the other packages and is not part of the wheel. See docs/reference/fault-proxy.md.
+It imports nothing from the other packages and is not part of the wheel. See toxiproxy/README.md.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ def main() -> None:
 @click.option(
     "--url-env", metavar="NAME", help="The environment variable with the URL, for faults of HTTP and WebSockets."
 )
-@click.option("--fault", required=True, type=click.Choice(list(CHOICES)), help="See docs/reference/fault-proxy.md.")
+@click.option("--fault", required=True, type=click.Choice(list(CHOICES)), help="See toxiproxy/README.md.")
 @click.option(
     "--nth",
     default=1,

@@ -44,6 +44,7 @@ class Host:
         self.root = root
         self.checkout = root / "checkout"
         self._stack = stack
+        self._units: dict[str, subprocess.Popen[bytes]] = {}
         ((_, mysql_port),) = admin.hosts
         self._proxy_port = free_port()
         self._replacements = {
@@ -103,6 +104,9 @@ class Host:
                 case ["enable", "--now", *names]:
                     for name in names:
                         self._start_unit(name)
+                case ["disable", "--now", name]:
+                    self._units[name].terminate()
+                    assert self._units[name].wait(90) == 0
                 case ["reload", "nginx"]:
                     self._start_nginx()
                 case _:
@@ -134,12 +138,14 @@ class Host:
         words = dict(settings)["ExecStart"].split()
         command = [re.sub(r"\$\{(\w+)\}", lambda found: variables[found[1]], word) for word in words]
         if ("Type", "notify") not in settings:
-            self._spawn(command, variables)
+            self._units[name] = self._spawn(command, variables)
             return
         notices = self._stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
         notices.bind("")  # Linux chooses a free abstract address
         notices.settimeout(90)  # as long as systemd waits
-        self._spawn(command, variables | {"NOTIFY_SOCKET": "@" + notices.getsockname()[1:].decode()})
+        self._units[name] = self._spawn(
+            command, variables | {"NOTIFY_SOCKET": "@" + notices.getsockname()[1:].decode()}
+        )
         assert notices.recv(100) == b"READY=1"
 
     def _start_nginx(self) -> None:

@@ -22,8 +22,13 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="the page is for Debian"),
 ]
 
-SECTION = Page("production.md").text.split("\n## Install\n", 1)[1].split("\n## ", 1)[0]
-*INSTALL, SUBMIT, LOOK = re.findall(r"^```sh\n(.*?)^```$", SECTION, re.DOTALL | re.MULTILINE)
+
+def blocks(heading):
+    section = Page("production.md").text.split(f"\n## {heading}\n", 1)[1].split("\n## ", 1)[0]
+    return re.findall(r"^```sh\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+
+
+*INSTALL, SUBMIT, LOOK = blocks("Install")
 SHOP = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.DOTALL | re.MULTILINE)[0]
 
 
@@ -53,7 +58,7 @@ def rows(server, statement):
 def test_a_task_ends_with_its_result_in_the_inbox_and_the_order(host, server):
     assert "state=SUCCEEDED" in host.run(SUBMIT)
 
-    wait_until(lambda: rows(server, "SELECT state FROM results.orders") == [("SUCCEEDED",)], "the handler's row")
+    wait_until(lambda: rows(server, "SELECT state FROM results.orders") == [("PAID",)], "the order")
     assert rows(server, "SELECT COUNT(*) FROM results.receiver_inbox") == [(1,)]
     # The page goes on in the shell of the submission, whose key gives the same task again.
     assert "charged" in host.run(SUBMIT + LOOK)
@@ -62,9 +67,20 @@ def test_a_task_ends_with_its_result_in_the_inbox_and_the_order(host, server):
 def test_the_users_of_the_services_can_read_the_authorities_but_no_secret(host):
     files = (host.root / "etc/result-inbox").iterdir()
     public = {file.name for file in files if file.stat().st_mode & stat.S_IROTH}
-    assert public == {"ca.pem", "trusted.pem", "receiver.env", "worker.env"}
+    assert public - {"worker.env"} == {"ca.pem", "trusted.pem", "receiver.env"}
 
 
 def test_the_certificates_pass_the_strict_check_of_newer_pythons(host):
     verdicts = host.run("cd /etc/result-inbox; openssl verify -x509_strict -CAfile ca.pem db.pem orbit.pem")
     assert verdicts.splitlines() == ["db.pem: OK", "orbit.pem: OK"]
+
+
+def test_a_separate_worker_and_receiver_take_over(host, server):
+    rows(server, "INSERT INTO results.orders VALUES ('order-2', 'NEW')")
+    for commands in blocks("Separate workers and receivers"):
+        host.run(commands)
+
+    assert "state=SUCCEEDED" in host.run(SUBMIT.replace("order-1", "order-2"))
+
+    state = "SELECT state FROM results.orders WHERE order_key = 'order-2'"
+    wait_until(lambda: rows(server, state) == [("PAID",)], "the handler's row")

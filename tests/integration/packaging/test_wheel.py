@@ -261,7 +261,7 @@ def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel:
 
         assert "SUCCEEDED" in printed_by(submit)[-1]
         wait_until(lambda: "event applied" in runs.stderr(), "the result")
-        assert printed_by(select)[1:] == ["order-1\tSUCCEEDED"]
+        assert printed_by(select)[1:] == ["order-1\tPAID"]
         tasks, results = re.findall(r"in a browser: (\S+)", runs.stderr())
         for page in (tasks, results):
             assert "shop.charge" in httpx.get(f"{page}find?id=order-1", trust_env=False, follow_redirects=True).text
@@ -270,7 +270,7 @@ def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel:
         printed_by(lose)
         assert printed_by(look)[1:] == ["order-1\tNEW"]
         printed_by(replay)
-        assert printed_by(look)[1:] == ["order-1\tSUCCEEDED"]
+        assert printed_by(look)[1:] == ["order-1\tPAID"]
         typed.write("exit\n")
 
     assert rest(shell) == (0, "")

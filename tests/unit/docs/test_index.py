@@ -11,7 +11,7 @@ import yaml
 from tests.support.checkout import ROOT
 
 DOCS = ROOT / "docs"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), ROOT / "toxiproxy/README.md", *DOCS.rglob("*.md")])
 
 
 def links(page: Path) -> list[str]:
