@@ -27,8 +27,9 @@ class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
         given = [f"--{name}={value}" for name, value in vars(options).items() if value]
         advice.program = shlex.join([*_program(argv[0]), "receiver", *given])
         sys.argv = [f"{argv[0]} receiver", *rest]
-        for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE"):
-            os.environ.pop(name, None)
+        if "--reload" not in rest:  # its child runs this again, with settings that may read the variable
+            for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE"):
+                os.environ.pop(name, None)
         launch.receiver()
 
     def print_help(self, prog_name: str, subcommand: str) -> NoReturn:
