@@ -78,7 +78,7 @@ def test_a_reader_gets_one_order_paid_and_repairs_another(runs, page, table):
 
     reader.follow(failure)
     reader.sees(orders, "order-2\tNEEDS_REVIEW\t0")
-    assert "raised ConnectionError" in runs.stderr()
+    assert "the provider does not answer" in runs.stderr()
 
     reader.follow(repair)
     reader.sees("SELECT COUNT(*) FROM receiver_inbox", "4")
