@@ -32,3 +32,14 @@ async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after
     assert run.history.orders.committed
     assert run.rolled_back
     assert len(run.history.final.bookings) >= len(run.tasks)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_an_app_in_receiver_work_has_each_row_once_although_it_is_killed(tmp_path: Path) -> None:
+    run = await chaos(SEED, 12, tmp_path, print, only="kill a receiver", handler="app")
+
+    assert run.violations == {}
+    assert run.fired == len(run.planned) > 0
+    assert run.history is not None
+    assert run.history.final.bookings
