@@ -44,6 +44,8 @@ class Allowance:
 
     def __init__(self, most: int | None = None) -> None:
         self.most = sys.maxsize if most is None else most
+        self.crowded = False
+        """Whether the server or the account has ever had no connection left."""
         self._turns = asyncio.Semaphore(self.most)
         self._busy: set[Member] = set()
         self._unused: dict[Member, float] = {}
@@ -78,6 +80,7 @@ class Allowance:
             try:
                 return await dial(deadline)
             except NotCommitted as error:
+                self.crowded = self.crowded or error.errno in _TOO_MANY
                 if error.errno not in _TOO_MANY or clock() + pause_s >= until:
                     raise
             if self._count_unused():

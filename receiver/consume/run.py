@@ -27,6 +27,7 @@ from receiver.inbox.store import Store
 from receiver.observe.mistakes import note_handler, record
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
+from receiver.outbox.commits import CommitWatch
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
@@ -104,6 +105,7 @@ async def consume(
         LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
         Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probing,
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as keeping,
+        lanes.separate("commits") as waiting,
         AsyncExitStack() as stack,
     ):
         probe = Probe(probing, **admission.for_store)
@@ -168,7 +170,8 @@ async def consume(
                 outages = _pause_in_outages(queue.health, consumer, store, probe)
                 mistakes = record(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
-                watches = [outages, early.run(), mistakes, relay.run(), raising, allowance.close_spare()]
+                commits = CommitWatch(waiting, allowance, relay.activity).run()
+                watches = [outages, early.run(), mistakes, relay.run(), commits, raising, allowance.close_spare()]
                 await _run(consumer, relay, watches, shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)

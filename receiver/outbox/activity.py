@@ -1,4 +1,4 @@
-"""When a relay looks for new rows. MySQL cannot announce a COMMIT, so it asks: often after activity, and then less."""
+"""When a relay polls for new rows: when a COMMIT is announced, and otherwise often after activity, and then less."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
+ANNOUNCED_S: Final = 3.0
+"""The longest pause while commits are announced. Rows also become due without one, when their claim ends."""
 
 _listeners: Final[set[Callable[[], object]]] = set()
 
@@ -29,12 +31,24 @@ class Activity:
 
     def __init__(self) -> None:
         self._at = 0.0
-        self._noted = asyncio.Event()
+        self._longest_s = LONGEST_S
+        self._woken, self._committed = asyncio.Event(), asyncio.Event()
 
     def note(self) -> None:
         """Make the pauses short again, also the current one."""
         self._at = time.monotonic()
-        self._noted.set()
+        self._woken.set()
+
+    def announce(self) -> None:
+        """End the pause, because something was committed. Further commits are likely to be announced too."""
+        self._longest_s = ANNOUNCED_S
+        self._committed.set()
+        self._woken.set()
+
+    def doubt(self) -> None:
+        """Expect no more announcements."""
+        self._longest_s = LONGEST_S
+        self._woken.set()
 
     @contextmanager
     def listening(self) -> Iterator[None]:
@@ -47,9 +61,14 @@ class Activity:
             _listeners.discard(listener)
 
     async def pause(self) -> None:
-        """Wait until the next look. Safe to cancel."""
-        self._noted.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(min(LONGEST_S, (time.monotonic() - self._at) / 4) - SHORTEST_S):
-                await self._noted.wait()
-        await asyncio.sleep(SHORTEST_S)
+        """Wait until the next poll. What has happened during the last poll ends the pause too. Safe to cancel."""
+        await _until(self._woken, min(self._longest_s, (time.monotonic() - self._at) / 4) - SHORTEST_S)
+        await _until(self._committed, SHORTEST_S)
+        self._woken.clear()
+        self._committed.clear()
+
+
+async def _until(event: asyncio.Event, seconds: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

@@ -66,7 +66,7 @@ class Relay:
         self._draining = draining
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
-        self._activity = Activity()
+        self.activity = Activity()
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
         self._failures = 0
@@ -76,7 +76,7 @@ class Relay:
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
-        with self._activity.listening():
+        with self.activity.listening():
             try:
                 while True:
                     await self._step()
@@ -101,7 +101,7 @@ class Relay:
         try:
             if self._draining.is_set() or not await self._claim():
                 self._failures = 0  # another instance or a person has dealt with the rows
-                await self._activity.pause()
+                await self.activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.passes:
@@ -131,7 +131,7 @@ class Relay:
                 await self._send_in_place(queue_id, claim, ambiguous)
                 continue
             if rows:
-                self._activity.note()
+                self.activity.note()
                 self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
                 return True
         return False
