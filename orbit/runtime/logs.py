@@ -173,7 +173,8 @@ def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, st
     In JSON, structlog only makes their common part. A whole line would cost more than storing an event.
     """
     steps, logger = [] if _console is None else _console.steps, logging.getLogger(name)
-    if _as_json not in steps or _is_shared(name, level) or any(map(_denied, rows[0])):
+    plain = "exc_info" not in rows[0] and not any(map(_denied, rows[0]))
+    if _as_json not in steps or _is_shared(name, level) or not plain:
         one = getattr(get_logger(name), level)
         for row in rows:
             one(message, **row)
@@ -291,8 +292,8 @@ def _write(handler: logging.StreamHandler[TextIO], _logger: Any, _method: str, l
 def _as_json(_logger: Any, _method: str, record: _Record) -> str:
     try:
         return msgspec.json.encode(record).decode()
-    except (UnicodeEncodeError, msgspec.MsgspecError):  # half of a surrogate pair, or a number of many digits
-        return json.dumps(record)
+    except (UnicodeEncodeError, TypeError, msgspec.MsgspecError):  # such as half of a surrogate pair
+        return json.dumps(record, default=lambda value: f"<{type(value).__name__}>")  # a log must not fail its caller
 
 
 def _as_text(render: ConsoleRenderer, logger: Any, method: str, record: _Record) -> str:

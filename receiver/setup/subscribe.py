@@ -94,6 +94,8 @@ async def located(settings: ConsumeSettings) -> ConsumeSettings:
     else:
         others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
         reason = f"the queue has no subscription of the receiver {name}; {others}run: receiver init --subscribe"
+        if not page.subscriptions:
+            reason += "; for an App, `receiver work` does that at its first start"
         if names:
             ids = ", ".join(f"{receiver} has {subscription_id}" for subscription_id, receiver in sorted(names.items()))
             reason += f". That adds a receiver. To rename one instead, set it for `receiver bind` ({ids})"

@@ -255,7 +255,9 @@ def _takes_context(parameters: list[inspect.Parameter], hints: dict[str, Any], h
     if second.default is not second.empty:
         return False
     if hint is not None and hint is not Any:
-        raise InvalidConfiguration(f"handler {handler}: {SHAPE}; annotate {second.name} as TaskContext")
+        raise InvalidConfiguration(
+            f"handler {handler}: {SHAPE}; put {second.name} into the payload, or annotate it as TaskContext"
+        )
     return True
 
 

@@ -127,3 +127,12 @@ async def test_wrong_settings_are_refused_before_any_task_runs(variables, api, s
     await subscribe(api)
     assert "RECEIVER_NAME" in await refused(variables | {"RECEIVER_NAME": "mistyped"}, APP)
     assert [row["state"] for row in await shop.sql("SELECT state FROM receiver_outbox")] == ["waiting"]
+
+
+async def test_with_tracebacks_a_failed_result_function_is_logged_and_reported(variables, shop):
+    await shop.sql("DROP TABLE notes")
+    await shop.commit(jobs.charge.statement(jobs.Charge(1), key="a"))
+    async with work(variables | {"ORBIT_LOG_TRACEBACKS": "1"}) as process:
+        (line, *_) = await process.logged(message("event handler_failed"))
+        assert "jobs.py" in line["traceback"]
+        await eventually(lambda: shop.sql("SELECT 1 FROM receiver_quarantine"))

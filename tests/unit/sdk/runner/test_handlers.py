@@ -163,7 +163,10 @@ async def async_generator(payload: Any) -> typing.AsyncIterator[int]:
         (nothing, "handler h: a handler takes (payload) or (payload, context), not 0 arguments"),
         (three, "handler h: a handler takes (payload) or (payload, context), not 3 arguments"),
         (keyword, "handler h: a handler takes (payload) or (payload, context); give needed a default"),
-        (other_second, "handler h: a handler takes (payload) or (payload, context); annotate context as TaskContext"),
+        (
+            other_second,
+            "handler h: a handler takes (payload) or (payload, context); put context into the payload, or annotate it as TaskContext",
+        ),
         (stranger, "Stranger is no type of data"),
         (nested_stranger, "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct"),
         (unfound, "the annotation Decimal cannot be found; define it at the module's top level"),
