@@ -1,0 +1,35 @@
+"""What a user reads when their module cannot be imported."""
+
+import sys
+
+import pytest
+
+from orbit.sdk.usercode.named import NotFound, load_named
+
+
+@pytest.fixture
+def said(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "broken_shop.py").write_text("def load():\n    None.private\n\n\nload()\n")
+
+    def load():
+        with pytest.raises(NotFound) as raised:
+            load_named("broken_shop:app")
+        return str(raised.value)
+
+    return load
+
+
+def test_by_default_only_the_class_and_the_line_are_shown(said, tmp_path):
+    assert said() == f"cannot be imported: AttributeError at {tmp_path}/broken_shop.py:2"
+
+
+@pytest.mark.parametrize("because", ["setting", "terminal"])
+def test_the_whole_traceback_is_shown_on_request_and_at_a_terminal(said, monkeypatch, because):
+    if because == "setting":
+        monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")
+    else:
+        monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    text = said()
+    assert all(part in text for part in ("line 5", "line 2", "'private'"))
