@@ -38,10 +38,11 @@ def print_list(
     after: str | None,
     limit: int,
     nothing: str,
+    then: Callable[[OrbitClient], Awaitable[None]] | None = None,
 ) -> None:
     """Print at most `limit` entries after a position, and say how to continue. Ends the process like `run`.
 
-    `nothing` is for people if there are no entries.
+    `nothing` is for people if there are no entries. `then` runs after the list.
     """
 
     async def work(client: OrbitClient) -> None:
@@ -54,8 +55,12 @@ def print_list(
                     out(one)
                 left -= len(shown)
                 if page.next is UNSET:
-                    return
+                    place = None
+                    break
                 place = page.next
-        say(f"there are more entries; to continue, use {option('--after', str(place))}")
+        if place is not None:
+            say(f"there are more entries; to continue, use {option('--after', place)}")
+        if then is not None:
+            await then(client)
 
     run(work)

@@ -22,7 +22,8 @@ class Printer:
     """Prints objects.
 
     The members named in `first` come first. `documents` has the names of the documents to print. With `one_by_one`,
-    people get lines too, because more objects can follow at any time.
+    people get lines too, because more objects can follow at any time. `columns` come before `first`, but only in a
+    table, because programs rely on the order of a line.
     """
 
     def __init__(
@@ -32,11 +33,13 @@ class Printer:
         documents: Collection[str] = (),
         *,
         one_by_one: bool = False,
+        columns: Collection[str] = (),
     ) -> None:
         self._as_json = as_json
         self._first = first
+        self._columns = (*columns, *first)
         self._documents = documents
-        self._for_people = not (as_json or one_by_one) and sys.stdout is not None and sys.stdout.isatty()
+        self.for_people = not (as_json or one_by_one) and sys.stdout is not None and sys.stdout.isatty()
         self._rows: list[Members] | None = None
 
     def __call__(self, value: msgspec.Struct | msgspec.Raw) -> None:
@@ -45,7 +48,7 @@ class Printer:
 
     def members(self, given: Members) -> None:
         """Print all given members in their order."""
-        if not self._for_people:
+        if not self.for_people:
             write_lines(line(given, as_json=self._as_json))
         elif self._rows is None:
             write_lines(sheet(given))
@@ -62,6 +65,6 @@ class Printer:
         finally:
             self._rows = None
             if rows:
-                write_lines(table(rows, shutil.get_terminal_size().columns, self._first))
-        if nothing and not rows and self._for_people:
+                write_lines(table(rows, shutil.get_terminal_size().columns, self._columns))
+        if nothing and not rows and self.for_people:
             click.echo(nothing, err=True)

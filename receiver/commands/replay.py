@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import sys
-from contextlib import AsyncExitStack, suppress
-from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import click
 from msgspec import UNSET
@@ -21,11 +20,12 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.sdk.usercode.named import is_named
-from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import printable
-from receiver.commands.run import FAILURE, fail, log_level_option, progress, read_located, run, say
+from orbit.terminal.progress import progress
+from orbit.terminal.times import Since
+from receiver.commands.run import FAILURE, fail, log_level_option, read_located, run, say
 from receiver.consume.run import find_subscription
 from receiver.handler.mistakes import Kind
 from receiver.observe import mistakes
@@ -42,36 +42,10 @@ from receiver.setup.startup import check_handler_tables
 if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
-_AGO: Final = Duration(timedelta(0), timedelta(days=36500))
-_TIME: Final = re.compile(r"(?P<date>\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d?))(?:[T _](?P<time>\d.*)| ?(?P<zone>Z|[+-].+))?")
-_CLOCKS_DIFFER: Final = timedelta(minutes=1)
-
-
-class _Since(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
-    name = "time"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
-        with suppress(click.BadParameter, OverflowError):
-            return datetime.now(UTC) - _AGO.convert(re.sub(r"(?i)\sago\s*$", "", value), param, ctx)
-        # `fromisoformat` alone takes any character between date and time, also a digit or the sign of an offset.
-        parts = _TIME.fullmatch(value.strip().upper().removesuffix("UTC").rstrip())
-        try:
-            time = datetime.fromisoformat(
-                f"{parts['date']}T{parts['time'] or '00'}{parts['zone'] or ''}" if parts else ""
-            )
-            time = time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC)
-        except (ValueError, OverflowError):
-            self.fail(
-                "must be a time such as 2026-01-31 or 2026-01-31T08:15:00Z, or an age such as 12h or 30d", param, ctx
-            )
-        if time > datetime.now(UTC) + _CLOCKS_DIFFER:
-            self.fail(f"{format_time(time)} is in the future; without an offset, a time is in UTC", param, ctx)
-        return time
-
 
 @click.command(epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"))
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
-@click.option("--since", type=_Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
+@click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
 @click.option("--task", "task_id", type=IdArgument(), help="The results of this task.")
 @click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
@@ -16,12 +15,13 @@ from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
+from orbit.terminal.progress import progress as progress  # noqa: PLC0414 - the commands import it from here
 from receiver.commands.errors import EXPECTED, sentence
 from receiver.settings import DSN_VARIABLE, WRONG, load_consume
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator, Mapping
+    from collections.abc import Callable, Coroutine, Mapping
     from typing import Any
 
     from receiver.settings import ConsumeSettings
@@ -102,21 +102,6 @@ def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
     say(f"error: {message}")
     raise SystemExit(code)
-
-
-@contextmanager
-def progress(label: str, length: int) -> Iterator[Callable[[int], None]]:
-    """Show a bar until the context ends. Call the yielded function with the number of new steps.
-
-    `length` may be an estimate: without an exception, the bar is complete at the end.
-    """
-    if sys.stderr is None or not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    with click.progressbar(length=max(length, 1), label=label, file=sys.stderr) as bar:
-        yield bar.update
-        bar.finish()
-        bar.render_progress()
 
 
 def clear_line() -> None:

@@ -31,6 +31,7 @@ from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
+from receiver.observe.reviews import count_reviews
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
@@ -71,7 +72,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
     have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
     events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
-    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000.
+    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` are
+    those that no retry has replaced. They are not a problem of the receiver, and counting them needs tasks:read.
 
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
@@ -89,13 +91,22 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     if not as_json:
         for problem in wrong:
             say(f"problem: {printable(problem)}")
+        if number := found.get("tasks_needing_review"):
+            least = "at least " if found.get("tasks_needing_review_capped") else ""
+            say(f"tasks that need review: {least}{number}; see: orbit task list")
     if wrong:
         raise SystemExit(FAILURE)
 
 
 async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return what `status` prints."""
-    found, wrong, silent = await survey(settings, http)
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        surveyed, reviews = await asyncio.gather(survey(settings, http), count_reviews(client, ANSWER_S))
+    found, wrong, silent = surveyed
+    if reviews is not None:
+        found["tasks_needing_review"] = reviews.open
+        if reviews.capped:
+            found["tasks_needing_review_capped"] = True
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]

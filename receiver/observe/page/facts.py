@@ -14,6 +14,7 @@ from orbit.sdk import OrbitError
 from receiver.inbox.look import Look, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.mistakes import Recorded, recorded
+from receiver.observe.reviews import count_reviews
 from receiver.outbox.rows import Outbox, Summary
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.fence import is_paused
@@ -88,11 +89,13 @@ class Facts:
         self._recount_at = 0.0
         self._stored = Recent(self._ask_database, every_s=DATABASE_EVERY_S)
         self._backlog = Recent(self._ask_orbit, every_s=ORBIT_EVERY_S)
+        self.reviews = Recent(lambda: count_reviews(client, ANSWER_S), every_s=ORBIT_EVERY_S)
 
     async def close(self) -> None:
         """End the questions that are under way, and close the connections."""
         await self._stored.close()
         await self._backlog.close()
+        await self.reviews.close()
         await self._lanes.close()
 
     async def read(self) -> tuple[dict[str, str | None], Stored | str, Backlog | str]:

@@ -84,7 +84,7 @@ class Pages:
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
         facts, tally = self._facts, self._facts.monitor.tally
-        checks, stored, backlog = await facts.read()
+        (checks, stored, backlog), reviews = await asyncio.gather(facts.read(), facts.reviews.get())
         known = None if isinstance(stored, str) else stored
         refused = [] if known is None else known.refused or []
         wrong = problems(
@@ -110,6 +110,7 @@ class Pages:
             checks=checks,
             backlog=None if isinstance(backlog, str) else backlog,
             stored=known,
+            reviews=reviews,
             charts=[
                 _of_process("Last 15 minutes", tally, tally.quarter, begin="15 min ago", unit="15 s"),
                 _of_inbox(known.day)

@@ -129,12 +129,12 @@ async def test_people_get_a_table_that_fits_their_terminal(orbit: Shell, floor: 
     assert nothing == []
     ids = [(await floor.under_review()).task.task_id for _ in range(2)]
 
-    listed = await orbit.in_terminal(60, "task", "list")
+    listed = await orbit.in_terminal(60, "task", "list", "--since", "1h")
     shown = await orbit.in_terminal(60, "task", "show", ids[0])
     as_json = await orbit.in_terminal(60, "task", "list", "--json")
 
-    assert [one.split() for one in listed] == [["task_id", "state", "version"]] + [
-        [one, "NEEDS_REVIEW", "4"] for one in ids
+    assert [one.split() for one in listed] == [["task_id", "cause", "retried"]] + [
+        [one, "TEST", "false"] for one in ids
     ]
     assert [one.split() for one in shown[:2]] == [["task_id", ids[0]], ["state", "NEEDS_REVIEW"]]
     assert [json.loads(one)["task_id"] for one in as_json] == ids

@@ -5,10 +5,15 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+import httpx
+
+from orbit.protocol.http.permissions import GRANTED_BY
 from orbit.runtime.monitor import Address, alive, monitoring
 from receiver.commands.status import ask_instance, collect
 from receiver.settings import load_consume
 from tests.support.database.admin import named_rows
+from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.platform.reviews import Floor, retry
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import (
     ReceiverProcess,
@@ -26,7 +31,7 @@ if TYPE_CHECKING:
     import pytest
 
     from orbit.mysql.dsn import DSN
-    from tests.support.platform.nodes import Api, Node
+    from tests.support.platform.nodes import Node
     from tests.support.receiver.bench import Bench
 
 
@@ -122,3 +127,31 @@ async def test_one_outage_is_one_problem(ran: Commands, variables: dict[str, str
         (problem,) = found["problems"]
         assert problem.startswith("database: ")
         assert "receiver init" in problem
+
+
+async def test_open_reviews_are_counted_and_are_no_problem(
+    ran: Commands, variables: dict[str, str], node: Node, api: Api
+) -> None:
+    async with Floor.open(node.base_url, api) as floor:
+        first, *_ = [await floor.under_review() for _ in range(3)]
+    await retry(api, first.task.task_id)
+    answer = await ran.one("status", variables=variables)
+    assert (answer.code, answer.out.split()[-1]) == (0, "tasks_needing_review=2")
+    assert answer.said == ["tasks that need review: 2; see: orbit task list"]
+    async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
+        (line,) = await process.logged(message("page"))
+        async with httpx.AsyncClient(trust_env=False, timeout=30) as browser:
+            assert "2; see: orbit task list" in (await browser.get(line["url"])).text
+
+
+async def test_reviews_are_absent_without_the_permission_to_read_tasks(
+    ran: Commands, tmp_path: Path, node: Node, receiver: Bench, platform_dsn: DSN
+) -> None:
+    weak = await fresh_credentials(platform_dsn, permissions=GRANTED_BY["--event-access"])
+    async with Api(node.base_url, weak) as api:
+        subscription_id = await subscribe(api)
+    variables = receiver_variables(
+        tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run, subscription_id=subscription_id
+    )
+    code, found = await status(ran, variables)
+    assert (code, "tasks_needing_review" in found) == (0, False)

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from receiver.commands.run import progress
+from orbit.terminal.progress import progress
 
 
 class Terminal(io.StringIO):

@@ -1,0 +1,145 @@
+"""Change many tasks: first collect their ids, then make one call for each.
+
+Nothing is changed before the list is complete, so a command never finds the tasks that it has made itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from orbit.cli.pages import PAGE, every
+from orbit.cli.run import Failed, say
+from orbit.cli.selection import Selection
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, OrbitClient, OrbitError, Task, TaskState, TaskSummary
+from orbit.sdk.http.waiting import patiently
+from orbit.terminal.printer import Printer
+from orbit.terminal.progress import progress
+
+AT_ONCE: Final = 8
+"""The number of calls in progress. More would take the node's database connections from its workers."""
+PATIENCE_S: Final = 5.0
+"""A call is repeated for this time if its error is temporary, so that a rate limit does not stop the command."""
+CHANGED: Final = "changed_meanwhile"
+
+
+@dataclass(slots=True)
+class Plan:
+    """The ids of the tasks to change, each with its `effect_uncertain`, and the number of other tasks by reason."""
+
+    tasks: dict[str, bool] = field(default_factory=dict)
+    skipped: Counter[str] = field(default_factory=Counter)
+
+    def add(self, task: Task | TaskSummary, reason_to_skip: str | None) -> None:
+        """Take a task, unless there is a reason to skip it."""
+        if reason_to_skip is None:
+            self.tasks[task.task_id] = task.effect_uncertain
+        else:
+            self.skipped[reason_to_skip] += 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """What a command does with each task.
+
+    `call` must be safe to repeat, and returns one of `outcomes`, or CHANGED. `states` are those in which it is allowed.
+    `skip_listed` and `skip_named` return the reason to leave a task alone, for --all and for a given id.
+    """
+
+    verb: str
+    outcomes: Sequence[str]
+    states: Collection[TaskState]
+    call: Callable[[OrbitClient, str], Awaitable[str]]
+    skip_listed: Callable[[TaskSummary], str | None]
+    skip_named: Callable[[OrbitClient, str], Awaitable[str | None]] | None = None
+    repeats_effects: bool = False
+
+
+async def plan_all(client: OrbitClient, change: Change, states: Iterable[TaskState], selection: Selection) -> Plan:
+    """Collect the selected tasks in these states. Safe to cancel."""
+    plan = Plan()
+    for state in states:
+        read = partial(selection.page, client, state, limit=PAGE)
+        async for page in every(read):
+            for task in filter(selection.has, page.tasks):
+                plan.add(task, change.skip_listed(task))
+    return plan
+
+
+async def plan_named(client: OrbitClient, change: Change, task_ids: Iterable[str]) -> Plan:
+    """Look at each of these tasks. Raises Failed if one does not exist. Safe to cancel."""
+    plan = Plan()
+
+    async def look(task_id: str) -> None:
+        try:
+            task = await client.get_task(task_id)
+        except HTTPError as error:
+            if error.code == ErrorCode.NOT_FOUND:
+                raise Failed(f"there is no task {task_id}; nothing was changed") from None
+            raise
+        if task.state not in change.states:
+            plan.add(task, f"in the state {task.state.value}")
+        else:
+            plan.add(task, await change.skip_named(client, task_id) if change.skip_named else None)
+
+    await _for_each(dict.fromkeys(task_ids), look)
+    return plan
+
+
+async def carry_out(client: OrbitClient, change: Change, plan: Plan, out: Printer, *, dry_run: bool) -> None:
+    """Say what will be done, do it, and print the numbers. After a cancellation, each task is changed or untouched."""
+    total = len(plan.tasks)
+    say(f"tasks to {change.verb}: {total}")
+    if change.repeats_effects and (uncertain := sum(plan.tasks.values())):
+        say(f"{uncertain} of them may already have had their effect, which can then happen twice")
+    for reason, number in plan.skipped.items():
+        say(f"skipped {number}: {reason}")
+    counts = {f"would_{change.verb}": total} if dry_run else await _change_all(client, change, plan.tasks)
+    out(msgspec.Raw(msgspec.json.encode(counts | {"skipped": plan.skipped.total()})))
+
+
+async def _change_all(client: OrbitClient, change: Change, task_ids: Collection[str]) -> dict[str, int]:
+    counts = dict.fromkeys((*change.outcomes, CHANGED), 0)
+
+    async def change_one(task_id: str) -> None:
+        try:
+            outcome = await change.call(client, task_id)
+        except HTTPError as error:
+            # A task that was there and is not found has ended, and the retention has removed it.
+            if error.code not in {ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND}:
+                raise
+            outcome = CHANGED
+        counts[outcome] += 1
+        shown(1)
+
+    try:
+        with progress(change.verb, len(task_ids)) as shown:
+            await _for_each(task_ids, change_one)
+    except (OrbitError, asyncio.CancelledError):
+        say(f"stopped after {sum(counts.values())} of {len(task_ids)} tasks; to go on, run the same command again")
+        raise
+    return counts
+
+
+async def _for_each(task_ids: Iterable[str], work: Callable[[str], Awaitable[None]]) -> None:
+    """Call `work` for each id. After an error, let the calls in progress end, begin no other, and raise it."""
+    left = iter(task_ids)
+    errors: list[Exception] = []
+
+    async def take_turns() -> None:
+        while not errors and (task_id := next(left, None)) is not None:
+            try:
+                await patiently(partial(work, task_id), PATIENCE_S)
+            except (OrbitError, Failed) as error:
+                errors.append(error)
+
+    await asyncio.gather(*(take_turns() for _ in range(AT_ONCE)))
+    if errors:
+        raise errors[0]

@@ -1,0 +1,264 @@
+"""`orbit task cancel`, `resolve` and `retry`, for one task, for several, or for all that meet some conditions."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import IO, Any, Final
+
+import click
+from msgspec import UNSET
+
+from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
+from orbit.cli.documents import given as given_document
+from orbit.cli.pages import every
+from orbit.cli.run import F, key_option, operation_key, print_answer, run
+from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
+from orbit.cli.watch import TASK_FIRST
+from orbit.sdk import OrbitClient, Resolution, ResolveTask, Task, TaskState, TaskSummary, new_operation_key
+from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
+from orbit.terminal.printer import Printer, json_option
+
+# In the order of a task's life, so that a task that moves on while the lists are read is still found.
+_NOT_ENDED: Final = (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING)
+_REVIEW: Final = (TaskState.NEEDS_REVIEW,)
+_RETRIED: Final = "already retried"
+_AFTER_CANCEL: Final = {
+    TaskState.CANCELLED: "cancelled",
+    TaskState.RUNNING: "asked_to_stop",
+    TaskState.NEEDS_REVIEW: "needs_review",
+}
+
+
+def _target_options(states: Sequence[TaskState], default: str) -> Callable[[F], F]:
+    """Add the arguments and options for the members of a _Targets to a command."""
+    choices = click.Choice([state.value for state in states], case_sensitive=False)
+    options: tuple[Callable[[F], F], ...] = (
+        click.argument("task_ids", metavar="[TASK_ID]...", nargs=-1, type=IdArgument()),
+        click.option("--all", "everything", is_flag=True, help="All tasks that the next four options select."),
+        click.option("--state", type=choices, help=f"Only the tasks in this state. The default is {default}."),
+        selection_options,
+        click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be changed."),
+    )
+
+    def add(command: F) -> F:
+        for one in reversed(options):
+            command = one(command)
+        return command
+
+    return add
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Targets:
+    """The tasks that a command line names."""
+
+    task_ids: Sequence[str]
+    everything: bool
+    state: str | None
+    handler: str | None
+    cause: str | None
+    since: datetime | None
+    dry_run: bool
+
+    def __post_init__(self) -> None:
+        if bool(self.task_ids) is self.everything:
+            raise click.UsageError("give either the ids of tasks, or --all")
+        for name in ("state", "handler", "cause", "since"):
+            self.only_with_all(f"--{name}", given=getattr(self, name) is not None)
+
+    @property
+    def single(self) -> str | None:
+        """The id of the only task, if the command changes it and prints a task instead of numbers."""
+        return self.task_ids[0] if len(self.task_ids) == 1 and not self.dry_run else None
+
+    def only_with_all(self, option: str, *, given: bool) -> None:
+        """End the command with 2 if this option was given together with ids."""
+        if given and not self.everything:
+            raise click.UsageError(f"{option} needs --all")
+
+    def apply(self, change: Change, usual: Sequence[TaskState], *, as_json: bool, key: str | None = None) -> None:
+        """Change the tasks. `usual` are the states for --all without --state. Ends the process like `run`."""
+        if key is not None and len(self.task_ids) != 1:
+            raise click.UsageError("--key is only for one task; a command for several is safe to repeat without it")
+        states = usual if self.state is None else (TaskState(self.state.upper()),)
+        if self.cause is not None and not set(states).intersection(RETRIABLE):
+            raise click.UsageError("tasks that wait or run have no cause; select them with --handler or --since")
+
+        async def work(client: OrbitClient) -> None:
+            if self.everything:
+                plan = await plan_all(client, change, states, Selection(self.handler, self.cause, self.since))
+            else:
+                plan = await plan_named(client, change, self.task_ids)
+            await carry_out(client, change, plan, Printer(as_json), dry_run=self.dry_run)
+
+        run(work)
+
+
+@click.command(epilog=examples("orbit task cancel TASK_ID", "orbit task cancel --all --handler mail.send --dry-run"))
+@_target_options((*_NOT_ENDED, *_REVIEW), "the first three")
+@json_option
+def cancel(*, as_json: bool, **options: Any) -> None:
+    """Cancel tasks, or ask their workers to stop.
+
+    If a task is running, only cancel_requested_at changes now. The report of the worker then decides the state. For
+    one id, this prints the task, and otherwise numbers. It is safe to interrupt and to repeat.
+    """
+    targets = _Targets(**options)
+    if task_id := targets.single:
+        print_answer(Printer(as_json, TASK_FIRST), lambda client: client.cancel_task(task_id))
+        return
+
+    async def call(client: OrbitClient, task_id: str) -> str:
+        return _AFTER_CANCEL.get((await client.cancel_task(task_id)).state, CHANGED)
+
+    change = Change(
+        verb="cancel",
+        outcomes=tuple(_AFTER_CANCEL.values()),
+        states=(*_NOT_ENDED, *_REVIEW),
+        call=call,
+        skip_listed=lambda task: "already asked to stop" if task.cancel_requested_at else None,
+    )
+    targets.apply(change, _NOT_ENDED, as_json=as_json)
+
+
+@click.command(
+    epilog=examples(
+        """orbit task resolve TASK_ID --outcome succeeded --result '{"paid": true}' --evidence "ledger entry 4711\"""",
+        'orbit task resolve TASK_ID --outcome failed --error-code NEVER_SENT --evidence "ticket 4712"',
+        'orbit task resolve --all --cause KeyError --outcome cancelled --evidence "ticket 4713"',
+    )
+)
+@_target_options(_REVIEW, "the only one")
+@click.option("--include-retried", is_flag=True, help="With --all: also the tasks that a retry has replaced.")
+@click.option(
+    "--outcome",
+    required=True,
+    type=click.Choice([one.value for one in Resolution], case_sensitive=False),
+    help="The outcome of the task.",
+)
+@click.option("--evidence", default=None, help="A text that proves the outcome, such as a ticket number.")
+@click.option("--evidence-file", type=click.File("rb"), default=None, help="A JSON file that proves it; - is stdin.")
+@click.option("--result", default=None, help="The result as JSON; only with SUCCEEDED.")
+@click.option("--result-file", type=click.File("rb"), default=None, help="A file with the result; - is stdin.")
+@click.option("--error-code", default=None, help="Such as NOT_DELIVERED; required with FAILED.")
+@key_option
+@json_option
+def resolve(
+    *,
+    include_retried: bool,
+    outcome: str,
+    evidence: str | None,
+    evidence_file: IO[bytes] | None,
+    result: str | None,
+    result_file: IO[bytes] | None,
+    error_code: str | None,
+    key: str | None,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Record the outcome of tasks that need review.
+
+    Each task gets this state, and all subscribers get an event. The evidence is stored in the task's audit. Needs the
+    permission tasks:manage.
+
+    For one id, this prints the task. For several or --all, it prints numbers, and is safe to interrupt and to repeat.
+    """
+    targets = _Targets(**options)
+    targets.only_with_all("--include-retried", given=include_retried)
+    # --evidence is plain text. Only --evidence-file has JSON.
+    proof = given_document(None if evidence is None else json.dumps(evidence), evidence_file, "evidence")
+    if proof is None:
+        raise click.UsageError("give either --evidence or --evidence-file")
+    given = given_document(result, result_file, "result")
+    resolution = ResolveTask(
+        outcome=Resolution(outcome.upper()),
+        evidence=proof,
+        result=UNSET if given is None else given,
+        error_code=UNSET if error_code is None else error_code,
+    )
+    if task_id := targets.single:
+        name = operation_key(key)
+        out = Printer(as_json, TASK_FIRST)
+        print_answer(out, lambda client: client.resolve_task(name, task_id, resolution), key=name)
+        return
+    # A task can be resolved only once, so the keys only have to recognise the repeated calls of this command.
+    prefix = new_operation_key()
+
+    async def call(client: OrbitClient, task_id: str) -> str:
+        await client.resolve_task(f"{prefix}-{task_id}", task_id, resolution)
+        return "resolved"
+
+    def skip(task: TaskSummary) -> str | None:
+        replaced = not include_retried and was_retried(task)
+        return f"{_RETRIED}; to resolve them too, add --include-retried" if replaced else None
+
+    change = Change(verb="resolve", outcomes=("resolved",), states=_REVIEW, call=call, skip_listed=skip)
+    targets.apply(change, _REVIEW, as_json=as_json, key=key)
+
+
+@click.command(
+    epilog=examples(
+        "orbit task retry TASK_ID",
+        "orbit task retry --all --handler shop.charge --cause ConnectionError",
+        "orbit task retry --all --state failed --since 12h --dry-run",
+    )
+)
+@_target_options(RETRIABLE, "NEEDS_REVIEW")
+@click.option("--again", is_flag=True, help="With --all: also the tasks that are retries themselves.")
+@key_option
+@json_option
+def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> None:
+    """Run tasks again, each as a new task.
+
+    This is possible for tasks that need review, failed or were cancelled. The old task keeps its state, and no longer
+    counts as open. If it had an effect, that can happen twice. Needs the permission tasks:manage.
+
+    For one id, this prints the new task. For several or --all, it prints numbers and skips tasks that were retried
+    before, so it is safe to interrupt and to repeat. Only with --again does a repeated command also retry the tasks
+    that the first one has made, if they have failed too.
+    """
+    targets = _Targets(**options)
+    targets.only_with_all("--again", given=again)
+    if task_id := targets.single:
+        name = operation_key(key)
+
+        async def ask(client: OrbitClient) -> Task:
+            return (await client.retry_task(name, task_id)).task
+
+        print_answer(Printer(as_json, TASK_FIRST), ask, key=name)
+        return
+
+    def skip(task: TaskSummary) -> str | None:
+        if was_retried(task):
+            return _RETRIED
+        return "retries of other tasks; to retry them too, add --again" if task.retry_of and not again else None
+
+    change = Change(
+        verb="retry",
+        outcomes=("retried",),
+        states=RETRIABLE,
+        call=_retry_once,
+        skip_listed=skip,
+        # A single id is retried however often it was before, and its dry run must say the same.
+        skip_named=_retried_before if len(targets.task_ids) > 1 else None,
+        repeats_effects=True,
+    )
+    targets.apply(change, _REVIEW, as_json=as_json, key=key)
+
+
+async def _retry_once(client: OrbitClient, task_id: str) -> str:
+    # The key depends on the task alone, so concurrent commands and repeated calls make one retry between them.
+    accepted = await client.retry_task(f"retry-of-{task_id}", task_id)
+    return "retried" if accepted.created else CHANGED
+
+
+async def _retried_before(client: OrbitClient, task_id: str) -> str | None:
+    # Only a listed task has `retried`. The node reads that from the audit too.
+    async for page in every(lambda place: client.list_audit(task_id, after=place)):
+        if any(entry.action == "task.retry" for entry in page.entries):
+            return _RETRIED
+    return None
