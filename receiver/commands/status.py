@@ -100,9 +100,9 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
 
 async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return what `status` prints."""
+    found: dict[str, Any]
     async with OrbitClient(settings.url, settings.credentials) as client:
-        surveyed, reviews = await asyncio.gather(survey(settings, http), count_reviews(client, ANSWER_S))
-    found, wrong, silent = surveyed
+        (found, wrong, silent), reviews = await asyncio.gather(survey(settings, http), count_reviews(client, ANSWER_S))
     if reviews is not None:
         found["tasks_needing_review"] = reviews.open
         if reviews.capped:

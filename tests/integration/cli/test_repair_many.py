@@ -69,7 +69,7 @@ async def test_a_killed_and_repeated_command_retries_each_task_of_one_cause_once
             await until_tasks("state IN ('NEEDS_REVIEW', 'SUCCEEDED')", 3 * EACH)
             assert (await orbit(*command)).out.startswith("retried=0 changed_meanwhile=0 ")
             stored = await eventually(
-                lambda: receiver.sql("SELECT task_id FROM receiver_inbox"),
+                lambda: receiver.sql("SELECT JSON_VALUE(event, '$.task_id') AS task_id FROM receiver_inbox"),
                 lambda found: len(found) >= 3 * EACH,
                 within_s=WITHIN_S,
             )

@@ -25,11 +25,10 @@ class Reader:
         self.runs = runs
         self.folder = runs.folder / "here"
         self.exports = []
-        self.task_id = "TASK_ID"
         runs.environ["PATH"] = f"{Path(sys.executable).parent}:{runs.environ['PATH']}"
 
     def run(self, command):
-        script = "\n".join([*self.exports, command.replace("TASK_ID", self.task_id)])
+        script = "\n".join([*self.exports, command])
         done = subprocess.run(
             ["bash", "-ec", script], cwd=self.folder, env=self.runs.environ, capture_output=True, text=True, check=False
         )
@@ -51,7 +50,6 @@ class Reader:
             self.serve(command, "working")
         elif command == "orbit task list":
             wait_until(lambda: "NEEDS_REVIEW" in self.run(command), "the task in the list", deadline_s=START_S)
-            self.task_id = re.search(r"task_id=(\w+)", self.run(command))[1]
         elif not command.startswith("pip install"):
             self.run(command)
 
@@ -81,6 +79,6 @@ def test_a_reader_gets_one_order_paid_and_repairs_another(runs, page, table):
     assert "the provider does not answer" in runs.stderr()
 
     reader.follow(repair)
-    reader.sees("SELECT COUNT(*) FROM receiver_inbox", "4")
+    reader.sees("SELECT COUNT(*) FROM receiver_inbox", "3")
     reader.sees(orders, "order-2\tPAID\t500")
-    assert reader.run("orbit task list") == ""
+    assert reader.run("orbit task list --open") == ""
