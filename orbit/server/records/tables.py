@@ -373,6 +373,26 @@ removed_deliveries: Final = Table(
     time_column("occurred_at"),
     **OPTIONS,
 )
+task_sums: Final = Table(
+    # The tasks that ended in a period; see `services.sums`. The times are of those that were `started`.
+    "task_sums",
+    metadata,
+    Column("period_s", Integer, primary_key=True, autoincrement=False),
+    time_key("begins_at"),
+    id_column("queue_id", primary_key=True),
+    Column("handler", String(128), primary_key=True),
+    Column("state", String(16, collation="ascii_bin"), primary_key=True),
+    *(Column(name, BigInteger, nullable=False) for name in ("ended", "started", "waited_ms", "waited_max_ms")),
+    *(Column(name, BigInteger, nullable=False) for name in ("ran_ms", "ran_max_ms")),
+    **OPTIONS,
+)
+sum_watermarks: Final = Table(
+    "sum_watermarks",
+    metadata,
+    Column("name", String(96, collation="ascii_bin"), primary_key=True),
+    time_column("counted_until"),
+    **OPTIONS,
+)
 schedules: Final = Table(
     "schedules",
     metadata,

@@ -25,7 +25,7 @@ from orbit.protocol.schemas import events_schema, worker_schema
 from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
 from orbit.server.records.migrate import UnknownSchema, check_schema
-from orbit.server.run.sweep import Sweeper, forget
+from orbit.server.run.sweep import Sweeper, forget, keep_sums
 from orbit.server.services.schedules.fire import keep_firing
 from orbit.server.web.errors import json_response, refuse
 from orbit.server.web.http.endpoint import Endpoint, answer
@@ -100,10 +100,12 @@ async def _lifespan(app: Starlette) -> AsyncIterator[None]:
     forgetting.add_done_callback(_note_end)
     firing = asyncio.create_task(keep_firing(app.state.platform), name="schedules")
     firing.add_done_callback(_note_end)
+    summing = asyncio.create_task(keep_sums(app.state.platform), name="sums")
+    summing.add_done_callback(_note_end)
     try:
         yield
     finally:
-        await _end(sweeping, forgetting, firing)
+        await _end(sweeping, forgetting, firing, summing)
         # The last commits can lease deliveries for sessions that have ended.
         commits = app.state.platform.commits
         await commits.drained()

@@ -1,6 +1,6 @@
 """The sweeper ends expired leases of deliveries and attempts, and tasks that have waited too long.
 
-`forget` removes old tasks. Every node runs both. They skip locked rows, so they share the work.
+`forget` removes old tasks, and `keep_sums` adds up ended ones. Every node runs all three, and they share the work.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from orbit.server.decide.delivery import Step, lease_over
 from orbit.server.lookout import OTHERS_S, Lookout, News
 from orbit.server.records import deliveries as sql
 from orbit.server.services.retention import Retention
+from orbit.server.services.sums import add_up
 from orbit.server.services.workers import expiry
 from orbit.server.wake import subscription_key
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
 
 FORGET_EVERY_S: Final = 3_600.0
+SUM_EVERY_S: Final = 60.0
 PAUSE_MIN_S: Final = 0.01
 
 _log = get_logger(__name__)
@@ -132,6 +134,16 @@ class Sweeper:
                 await tx.execute(sql.end_lease(step), {"delivery_nos": numbers})
         self._platform.wake.after(tx, {subscription_key(subscription_id) for _, subscription_id, _, _ in rows})
         return len(rows)
+
+
+async def keep_sums(platform: Platform) -> None:
+    """Add up the tasks that have ended, about once a minute, until cancelled. Safe to cancel."""
+    while True:
+        await asyncio.sleep((1 + random.random() / 4) * SUM_EVERY_S)  # noqa: S311 - spreads passes, guards nothing
+        try:
+            await add_up(platform.pool, platform.limits.transaction_s)
+        except DatabaseError as error:
+            _log.warning("counting of ended tasks failed", **log_fields(error))
 
 
 async def forget(retention: Retention, *, every_s: float = FORGET_EVERY_S) -> None:
