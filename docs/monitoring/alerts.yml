@@ -132,7 +132,8 @@ groups:
           summary: "Deliveries of {{ $labels.queue }} have no attempts left."
           runbook_url: "docs/operations.md#orbitdeliveriesexpired"
       - alert: OrbitTasksNeedReview
-        expr: max by (queue) (orbit_tasks{state="NEEDS_REVIEW"}) > 0
+        # The second metric only counts as long as all nodes are too old to have the first.
+        expr: (max by (queue) (orbit_tasks_to_review) or max by (queue) (orbit_tasks{state="NEEDS_REVIEW"})) > 0
         labels: {severity: ticket}
         annotations:
           summary: "Tasks of {{ $labels.queue }} need a decision by a person."

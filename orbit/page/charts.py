@@ -12,8 +12,6 @@ GAP: Final = 0.2
 _LEAST: Final = 1.5
 """The height of the smallest bar, so that a single event among thousands can be seen."""
 
-_NAMES: Final = {"good": "stored", "bad": "not stored"}
-
 
 class Bar(NamedTuple):
     """One period of a chart: how many were good and bad, and what to call it."""
@@ -47,22 +45,22 @@ class Chart(NamedTuple):
     unit: str
 
 
-def chart(title: str, bars: Sequence[Bar], *, begin: str, unit: str) -> Chart:
+def chart(
+    title: str, bars: Sequence[Bar], *, begin: str, unit: str, names: tuple[str, str] = ("stored", "not stored")
+) -> Chart:
     """Place the bars beside each other, the bad part on top of the good one.
 
-    `begin` says when the first period was. `unit` is the length of a period.
+    `begin` says when the first period was. `unit` is the length of a period. `names` are those of the two parts.
     """
     highest = max((one.good + one.bad for one in bars), default=0)
     blocks = []
     for place, one in enumerate(bars):
         top = HEIGHT
-        for kind, count in (("good", one.good), ("bad", one.bad)):
+        for kind, count, name in (("good", one.good, names[0]), ("bad", one.bad, names[1])):
             if count:
                 height = max(_LEAST, round(count / highest * (HEIGHT - 2 * _LEAST), 2))
                 top = round(top - height, 2)
-                blocks.append(
-                    Block(place + GAP / 2, top, 1 - GAP, height, kind, f"{one.name}: {count:,} {_NAMES[kind]}")
-                )
+                blocks.append(Block(place + GAP / 2, top, 1 - GAP, height, kind, f"{one.name}: {count:,} {name}"))
     return Chart(
         title,
         blocks,

@@ -14,6 +14,7 @@ from orbit.server.decide.delivery import Phase
 
 ATTEMPTS_MOST: Final = 50
 DELIVERIES_MOST: Final = 50
+SCHEDULES_MOST: Final = 20
 
 _LIMITED: Final = "/*+ MAX_EXECUTION_TIME(2000) */"
 _QUEUE: Final = "CONCAT(n.name, '/', q.environment, '/', q.name)"
@@ -36,7 +37,7 @@ FIND: Final = Statement(
 
 KEYED: Final = Statement(
     f"""
-    SELECT {_LIMITED} STRAIGHT_JOIN t.task_id, t.handler, t.state, t.created_at, t.error_code, a.name
+    SELECT {_LIMITED} STRAIGHT_JOIN t.task_id, t.handler, t.state, t.created_at, a.name
     FROM (
         SELECT task_id FROM tasks WHERE operation_key = %s
         UNION SELECT o.resource_id FROM namespaces AS n JOIN applications AS a STRAIGHT_JOIN operations AS o
@@ -64,7 +65,7 @@ APPLICATIONS: Final = Statement(
 TASKS: Final = Statement(
     " UNION ALL ".join(
         f"""(
-        SELECT {"" if number else _LIMITED} task_id, handler, state, updated_at, attempt_count, error_code
+        SELECT {"" if number else _LIMITED} task_id, handler, state, updated_at, attempt_count
         FROM tasks FORCE INDEX (ix_tasks_listed)
         WHERE queue_id = %s AND application_id = %s AND state = '{state}' AND '{state}' IN (%s)
             AND (updated_at < %s OR (updated_at = %s AND task_id < %s))
@@ -75,6 +76,21 @@ TASKS: Final = Statement(
     ("queue_id", "application_id", "states", "at", "at", "task_id", "count") * len(TaskState),
 )
 """For each of some states, an application's tasks in a queue that changed last before a position."""
+
+APPLICATION: Final = Statement("SELECT name FROM applications WHERE application_id = %s", ("id",))
+
+SCHEDULES: Final = Statement(
+    f"""
+    SELECT {_LIMITED} s.queue_id, s.name, s.next_at, s.due_at IS NULL, s.last_error, t.task_id, t.state, t.updated_at
+    FROM (
+        SELECT queue_id, name, next_at, due_at, last_error, last_task_id FROM schedules FORCE INDEX (ix_schedules_due)
+        ORDER BY due_at LIMIT 1000
+    ) AS s LEFT JOIN tasks AS t FORCE INDEX (PRIMARY) ON t.task_id = s.last_task_id
+    ORDER BY s.last_error IS NULL, (t.state IN ('FAILED', 'NEEDS_REVIEW')) IS NOT TRUE, s.due_at IS NULL, s.next_at
+    LIMIT {SCHEDULES_MOST + 1}
+    """  # noqa: S608 - made of constants
+)
+"""Schedules of all queues with their last task: first those with a failure, then the next ones, then paused ones."""
 
 QUEUE: Final = Statement(
     f"""
@@ -87,7 +103,7 @@ QUEUE: Final = Statement(
 TASK: Final = Statement(
     f"""
     SELECT t.queue_id, {_QUEUE}, a.name, t.handler, t.handler_version, t.state, t.version, t.attempt_count,
-        t.retry_max_attempts, t.recovery_safety, t.effect_uncertain, t.error_code, t.created_at, t.updated_at,
+        t.retry_max_attempts, t.recovery_safety, t.effect_uncertain, t.created_at, t.updated_at,
         t.available_at, t.deadline_at, t.cancel_requested_at, t.retry_of, OCTET_LENGTH(t.payload),
         OCTET_LENGTH(t.result), UTC_TIMESTAMP(6), t.operation_key, t.labels
     FROM tasks AS t JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
@@ -102,7 +118,7 @@ DOCUMENTS: Final = Statement("SELECT payload, result FROM tasks WHERE task_id = 
 
 ATTEMPTS: Final = Statement(
     f"""
-    SELECT epoch, state, instance_id, leased_at, lease_until, started_at, ended_at, outcome, error_code, decision,
+    SELECT epoch, state, instance_id, leased_at, lease_until, started_at, ended_at, outcome, decision,
         next_available_at, (SELECT COUNT(*) FROM evidence AS e WHERE e.attempt_id = attempts.attempt_id)
     FROM attempts WHERE task_id = %s ORDER BY epoch DESC LIMIT {ATTEMPTS_MOST}
     """,  # noqa: S608 - made of constants

@@ -35,9 +35,10 @@ _LAST_ATTEMPT: Final = (
     " ON a.task_id = t.task_id AND a.epoch = t.attempt_count AND a.error_code = t.error_code"
 )
 _RESULT: Final = "IF(OCTET_LENGTH(a.result) < 65536 AND JSON_VALID(a.result), a.result, NULL)"
-_FACTS: Final = "t.error_code, a.outcome, " + ", ".join(
+_SAID: Final = "a.outcome, " + ", ".join(
     f"JSON_VALUE({_RESULT}, '$.{name}' RETURNING CHAR(256)) AS said_{name}" for name in ("exception", "line", "at")
 )
+_FACTS: Final = f"t.error_code, {_SAID}"
 _RETRY: Final = "FROM audit FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
 
 OF_TASKS: Final = Statement(
@@ -47,6 +48,22 @@ OF_TASKS: Final = Statement(
     """,
     ("task_ids",),
 )
+OF_ATTEMPTS: Final = Statement(
+    f"SELECT a.epoch, a.error_code, {_SAID} FROM attempts AS a WHERE task_id = %s ORDER BY epoch DESC LIMIT %s",
+    ("task_id", "count"),
+)
+TO_REVIEW: Final = Statement(
+    f"""
+    SELECT /*+ MAX_EXECUTION_TIME(2000) */ q.queue_id, SUM((SELECT 1 {_RETRY} LIMIT 1) IS NULL)
+    FROM queues AS q JOIN applications AS a JOIN LATERAL (
+        SELECT task_id FROM tasks FORCE INDEX (ix_tasks_listed)
+        WHERE queue_id = q.queue_id AND application_id = a.application_id AND state = 'NEEDS_REVIEW'
+        ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
+    ) AS t WHERE q.queue_id IN (%s) GROUP BY q.queue_id
+    """,
+    ("queue_ids",),
+)
+"""For some queues, how many of the tasks that need review no retry has replaced. It reads only the newest ones."""
 COUNT: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL), MAX(t.updated_at),
@@ -73,6 +90,12 @@ async def of_tasks(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Ending
     """Return the cause and the retry of each of these tasks that exists."""
     rows = await tx.fetch(OF_TASKS, {"task_ids": task_ids}) if task_ids else []
     return {task_id: Ending(code and cause_of(code, *facts), retry) for task_id, retry, code, *facts in rows}
+
+
+async def of_attempts(tx: Transaction, task_id: str, count: int) -> dict[int, str]:
+    """Return the causes of a task's last `count` attempts by their number. One without an error code has none."""
+    rows = await tx.fetch(OF_ATTEMPTS, {"task_id": task_id, "count": count})
+    return {epoch: cause_of(code, *facts) for epoch, code, *facts in rows if code}
 
 
 async def count(tx: Transaction, queue_id: str, application_id: str) -> TaskCauses:

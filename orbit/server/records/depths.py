@@ -12,6 +12,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
+from orbit.server.records.causes import TO_REVIEW
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -146,13 +147,17 @@ SCHEDULES: Final = Statement(
 
 
 class QueueDepth(NamedTuple):
-    """What waits in a queue. `name` is NAMESPACE/ENVIRONMENT/QUEUE, and `waiting_s` the age of its oldest task."""
+    """What waits in a queue. `name` is NAMESPACE/ENVIRONMENT/QUEUE, and `waiting_s` the age of its oldest task.
+
+    `to_review` counts the tasks in NEEDS_REVIEW that no retry has replaced.
+    """
 
     queue_id: str
     name: str
     paused: bool
     waiting_s: float
     tasks: dict[TaskState, int]
+    to_review: int = 0
 
 
 class SubscriptionDepth(NamedTuple):
@@ -191,6 +196,9 @@ async def read_depths(tx: Transaction) -> Depths:
             ((oldest,),) = await tx.fetch(OLDEST, {"queue_id": queue_id})
             waiting_s = max(waiting_s, oldest or 0)
         queues.append(QueueDepth(queue_id, name, bool(paused), float(waiting_s), tasks))
+    if queue_ids := [one.queue_id for one in queues if one.tasks[TaskState.NEEDS_REVIEW]]:
+        to_review = {one: int(number) for one, number in await tx.fetch(TO_REVIEW, {"queue_ids": queue_ids})}
+        queues = [one._replace(to_review=to_review.get(one.queue_id, 0)) for one in queues]
     subscriptions = [
         SubscriptionDepth(
             one,

@@ -160,6 +160,12 @@ def _shared(depths: Depths) -> Iterator[Metric]:
         "state",
     )
     yield metrics.gauge(
+        "orbit_tasks_to_review",
+        "Tasks that need review and that no retry has replaced.",
+        {one.name: one.to_review for one in depths.queues},
+        "queue",
+    )
+    yield metrics.gauge(
         "orbit_oldest_waiting_task_seconds",
         "For how long the oldest waiting task could have been started; 0 without any.",
         {one.name: one.waiting_s for one in depths.queues},

@@ -55,7 +55,8 @@ HEALTHY: Final[dict[str, str | None]] = {
     f"orbit_oldest_pending_delivery_seconds{{{QUEUE}}}": "20x120",
     f'orbit_deliveries{{{QUEUE}, state="EXPIRED"}}': "0x120",
     f'orbit_deliveries{{{QUEUE}, state="PENDING"}}': "9x120",
-    f'orbit_tasks{{{QUEUE}, state="NEEDS_REVIEW"}}': "0x120",
+    f'orbit_tasks{{{QUEUE}, state="NEEDS_REVIEW"}}': "3x120",
+    f"orbit_tasks_to_review{{{QUEUE}}}": "0x120",
     "orbit_overdue_seconds": "1x120",
     "orbit_schedules_failing": "0x20 1 0x99",
     "orbit_schedules_late_seconds": "1x120",
@@ -198,7 +199,7 @@ FAILURES: Final = (
     ),
     Failure(
         "OrbitTasksNeedReview",
-        {f'orbit_tasks{{{QUEUE}, state="NEEDS_REVIEW"}}': "0x30 1x60"},
+        {f"orbit_tasks_to_review{{{QUEUE}}}": "0x30 1x60"},
         31,
         f"Tasks of {ORDERS} need a decision by a person.",
     ),

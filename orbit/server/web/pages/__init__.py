@@ -2,6 +2,6 @@
 
 It shows the tasks of all applications. The credentials of the HTTP interface are for one application and one queue, so
 none of them may see this. The page has an address of its own instead, which only operators can reach, or a token of its
-own. `views` has the pages, `problems` decides what is wrong, and `timeline` places the attempts of a task. Nothing here
-changes anything.
+own. `views` has the pages, `problems` decides what is wrong, `figures` reads the overview's numbers, and `timeline`
+places the attempts of a task. Nothing here changes anything.
 """

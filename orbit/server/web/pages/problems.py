@@ -75,9 +75,9 @@ def problems(depths: Depths | None, *, stalled: bool) -> list[Problem]:
 
 
 def _tasks(queues: Sequence[QueueDepth]) -> Iterator[Problem]:
-    review = [one for one in queues if one.tasks[TaskState.NEEDS_REVIEW]]
+    review = [one for one in queues if one.to_review]
     if review:
-        count = sum(one.tasks[TaskState.NEEDS_REVIEW] for one in review)
+        count = sum(one.to_review for one in review)
         yield Problem(
             title="A task needs a review" if count == 1 else f"{count:,} tasks need a review",
             advice=f"{_where([one.name for one in review])}. Nobody knows whether the work was done, so Orbit does"

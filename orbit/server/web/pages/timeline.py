@@ -36,7 +36,6 @@ class Attempt(NamedTuple):
     started_at: datetime | None
     ended_at: datetime | None
     outcome: str | None
-    error_code: str | None
     decision: str | None
     next_available_at: datetime | None
     late_reports: int

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
@@ -17,11 +18,13 @@ from orbit.protocol.events import frames as event_frames
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
-from orbit.server.records import browse
+from orbit.runtime.recent import Recent
+from orbit.server.records import browse, causes
 from orbit.server.records.depths import MOST
 from orbit.server.records.failures import read_failures
 from orbit.server.records.keys import labels_of
 from orbit.server.services.schedules.manage import of_queue
+from orbit.server.web.pages import figures
 from orbit.server.web.pages.problems import problems
 from orbit.server.web.pages.timeline import DECISIONS, Attempt, end_of, lines
 
@@ -42,13 +45,16 @@ class Gone(Exception):
 
 
 ANSWER_S: Final = 2.0
+FIGURES_S: Final = 3.0
+FIGURES_EVERY_S: Final = 10.0
+"""The figures of the overview are read at most this often, however many people look at it."""
 TASKS: Final = 50
 SCHEDULES: Final = 50
 
 _QUEUE: Final = ("name", "paused", "concurrency_limit", "start_limit", "start_window_ms", "retention_days")
 _TASK: Final = (
     *("queue_id", "queue", "application", "handler", "handler_version", "state", "version", "attempt_count"),
-    *("max_attempts", "recovery_safety", "effect_uncertain", "error_code", "created_at", "updated_at", "available_at"),
+    *("max_attempts", "recovery_safety", "effect_uncertain", "created_at", "updated_at", "available_at"),
     *("deadline_at", "cancel_requested_at", "retry_of", "payload_bytes", "result_bytes", "now", "key", "labels"),
 )
 _SUBSCRIPTION: Final = (
@@ -63,10 +69,12 @@ async def page(
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
     # Connections of its own, so that people who look never take one from the clients.
     lanes = LanePool(dsn, 2, name="page", hosts=platform.pool.hosts)
+    pages = Pages(platform, lanes, depths)
     try:
-        async with Pages(platform, lanes, depths).site(access).served() as bound:
+        async with pages.site(access).served() as bound:
             yield bound
     finally:
+        await pages.close()
         await lanes.close()
 
 
@@ -77,13 +85,18 @@ class Pages:
         self._platform = platform
         self._lanes = lanes
         self._depths = depths
+        self._figures = Recent(self._read_figures, every_s=FIGURES_EVERY_S)
+
+    async def close(self) -> None:
+        """End a question to the database that is under way."""
+        await self._figures.close()
 
     def site(self, access: Access) -> Site:
         """Return the site with all pages."""
         return Site("orbit.server.web.pages", {"/": self.overview, "/find": self.find}, access)
 
     async def overview(self, _: Request) -> Content:
-        """Show what is wrong, and what waits in all queues."""
+        """Show what is wrong, what has ended, and what waits in all queues."""
         depths = await self._depths()
         tally = self._platform.tally
         return Content(
@@ -91,6 +104,8 @@ class Pages:
             {
                 "problems": problems(depths, stalled=self._platform.pool.stalled),
                 "depths": depths,
+                **(await self._figures.get() if depths else {}),
+                "queue_names": {one.queue_id: one.name for one in depths.queues} if depths else {},
                 "most": MOST,
                 "workers": tally.sessions[worker_frames.SUBPROTOCOL],
                 "consumers": tally.sessions[event_frames.SUBPROTOCOL],
@@ -102,6 +117,24 @@ class Pages:
                 "version": version("result-inbox"),
             },
         )
+
+    async def _read_figures(self) -> dict[str, Any]:
+        """Read each part by itself, so that a slow one is None and the overview still shows the others."""
+        depths = await self._depths()
+        to_review = {one.queue_id for one in depths.queues if one.to_review} if depths else set()
+
+        async def read(work: Callable[[Transaction], Awaitable[dict[str, Any]]]) -> dict[str, Any] | None:
+            try:
+                return await self._lanes.read(work, budget_s=FIGURES_S)
+            except DatabaseError:
+                return None
+
+        found = await asyncio.gather(
+            read(figures.read_handlers),
+            read(figures.read_schedules),
+            read(lambda tx: figures.read_causes(tx, to_review)),
+        )
+        return dict(zip(("handlers", "schedules", "causes"), found, strict=True))
 
     async def find(self, request: Request) -> Content:
         """Show what has this id or key."""
@@ -122,7 +155,8 @@ class Pages:
             keyed = await tx.fetch(browse.KEYED, {"key": key, "count": TASKS})
             if not keyed:
                 raise Gone
-            return Content("keyed.html", {"key": key, "tasks": keyed})
+            endings = await causes.of_tasks(tx, [row[0] for row in keyed])
+            return Content("keyed.html", {"key": key, "tasks": keyed, "endings": endings})
         kind, one = found
         match kind:
             case "queue" if request.query.get("view") == "schedules":
@@ -153,7 +187,7 @@ class Pages:
             for row in await tx.fetch(browse.TASKS, {**given, "application_id": application_id, "count": TASKS + 1})
         ]
         rows.sort(key=lambda row: (row[3], row[0]), reverse=True)
-        names = ("task_id", "handler", "state", "updated_at", "attempts", "error_code", "application")
+        names = ("task_id", "handler", "state", "updated_at", "attempts", "application")
         tasks = [dict(zip(names, row, strict=True)) for row in rows[:TASKS]]
         state = states[0] if len(states) == 1 else None
         older = None
@@ -169,6 +203,7 @@ class Pages:
                 "state": state,
                 "states": [state.value for state in TaskState],
                 "tasks": tasks,
+                "endings": await causes.of_tasks(tx, [one["task_id"] for one in tasks]),
                 "older": older,
                 "newest": "at" not in request.query,
             },
@@ -190,6 +225,9 @@ async def _schedules(tx: Transaction, queue_id: str, after: str) -> Content:
 async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) -> Content:
     task = await _row(tx, browse.TASK, _TASK, task_id)
     attempts = [Attempt(*row) for row in reversed(await tx.fetch(browse.ATTEMPTS, {"id": task_id}))]
+    endings = await causes.of_tasks(tx, [task_id])
+    if not endings:
+        raise Gone
     begin = attempts[0].leased_at if len(attempts) == browse.ATTEMPTS_MOST else task["created_at"]
     return Content(
         "task.html",
@@ -197,6 +235,8 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
             "id": task_id,
             "wanted": wanted,
             "task": task,
+            "ending": endings[task_id],
+            "causes": await causes.of_attempts(tx, task_id, browse.ATTEMPTS_MOST),
             "labels": labels_of(task),
             "lines": lines(attempts, begin, task["now"]),
             "begin": begin,

@@ -53,7 +53,7 @@ async def test_a_scrape_shows_requests_of_the_node_and_what_waits_in_the_queues(
                 assert queue in (await client.get(url)).text
         await node.stop()
     assert metrics["orbit_tasks", queue, "WAITING"] == 1
-    assert metrics["orbit_tasks", queue, "NEEDS_REVIEW"] == 0
+    assert metrics["orbit_tasks", queue, "NEEDS_REVIEW"] == metrics["orbit_tasks_to_review", queue] == 0
     assert metrics["orbit_deliveries", queue, "PENDING"] == 1
     assert metrics["orbit_deliveries", queue, "EXPIRED"] == 0
     assert metrics["orbit_oldest_waiting_task_seconds", queue] > 0

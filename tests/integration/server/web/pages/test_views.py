@@ -21,10 +21,12 @@ from orbit.runtime.monitor import Address
 from orbit.sdk import Credentials, OrbitClient, Secret
 from orbit.server.records import browse
 from orbit.server.run.monitor import Monitor
+from orbit.server.services.sums import add_up
 from orbit.server.web.pages import views
 from orbit.server.web.pages.views import page as serve
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
+from tests.support.platform.history import RAISED, add_ended
 from tests.support.platform.nodes import Api, fresh_credentials, refusing_database
 from tests.support.receiver.process import cancelled_task, subscribe
 
@@ -98,13 +100,33 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         for _ in range(4):
             await api.submit(handler="invoice.send")
         task_id = await reviewed_task(api, platform_dsn, handler="invoice.send")
+    await named_rows(platform_dsn, "UPDATE tasks SET error_code = 'HANDLER_RAISED' WHERE task_id = %s", task_id)
+    raised = "UPDATE attempts SET error_code = 'HANDLER_RAISED', result = %s WHERE task_id = %s AND epoch = 3"
+    await named_rows(platform_dsn, raised, json.dumps(RAISED), task_id)
+    await add_ended(
+        platform_dsn,
+        task_id,
+        range(3_000),
+        state="IF(n < 12, 'NEEDS_REVIEW', 'SUCCEEDED')",
+        handler="IF(n < 12 OR MOD(n, 3), 'invoice.send', 'stock.sync')",
+        ago_s="70 + IF(n < 12, n * 50, POW(RAND(n * n), 2) * 80000)",
+    )
+    await add_up(node.platform.pool, 30)
+    async with OrbitClient(
+        node.base_url, Credentials(queue_id=shop["queue_id"], token=Secret(shop["token"]))
+    ) as client:
+        await client.schedule("stock", "stock.sync", 1, cron="30 2 * * *")
+        await client.run_schedule("now", "stock")
     await expire(platform_dsn, subscription_id, 2)
-    async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 635}) as browser:
+    async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 1085}) as browser:
         await browser.open(url)
         assert "orders" in await browser.text()
+        assert re.search(
+            "stock.*02:30:00.*waiting", await browser.page.get_by_role("region", name="Schedules").inner_text()
+        )
         assert await browser.overflow() == 0
         await browser.keep("platform-page")
-        await browser.page.set_viewport_size({"width": 960, "height": 760})
+        await browser.page.set_viewport_size({"width": 960, "height": 755})
         await browser.open(f"{url}/find?id={task_id}")
         text = await browser.text()
         assert "invoice.send" in text
@@ -160,7 +182,11 @@ async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
         page = browser.page
         await browser.open(url)
         assert await page.title() != "broken"
-        row = page.get_by_role("row").filter(has=page.locator(f"a[href*='{api.queue_id}']"))
+        row = (
+            page.get_by_role("region", name="Queues")
+            .get_by_role("row")
+            .filter(has=page.locator(f"a[href*='{api.queue_id}']"))
+        )
         await browser.follow(row.get_by_role("link", name="1", exact=True))
         assert await page.get_by_role("link", name="needs review").get_attribute("aria-current") == "page"
         assert BAD in await browser.text()

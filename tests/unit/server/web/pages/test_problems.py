@@ -19,7 +19,7 @@ def test_there_are_none_while_everything_works() -> None:
 
 def test_each_has_a_section_in_the_runbook_and_urgent_ones_come_first() -> None:
     late = [
-        QUEUE._replace(name=f"queue {number}", waiting_s=1000.0, tasks=dict.fromkeys(TaskState, 2))
+        QUEUE._replace(name=f"queue {number}", waiting_s=1000.0, tasks=dict.fromkeys(TaskState, 3), to_review=2)
         for number in range(4)
     ]
     expired = SUBSCRIPTION._replace(pending_s=1000.0, deliveries=dict.fromkeys(DeliveryState, 1))

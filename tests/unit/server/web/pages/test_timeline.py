@@ -16,7 +16,7 @@ def at(seconds: float) -> datetime:
 
 def attempt(leased: float, started: float | None, ended: float | None) -> Attempt:
     began, over = (None if one is None else at(one) for one in (started, ended))
-    return Attempt(1, "RUNNING", "0" * 32, at(leased), at(leased + 30), began, over, None, None, None, None, 0)
+    return Attempt(1, "RUNNING", "0" * 32, at(leased), at(leased + 30), began, over, None, None, None, 0)
 
 
 def test_the_scale_ends_with_the_last_attempt() -> None:
