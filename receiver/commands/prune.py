@@ -15,7 +15,8 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
-from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
+from orbit.terminal.progress import progress
+from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
 from receiver.outbox.rows import Outbox
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.prune import Pruned, Pruner

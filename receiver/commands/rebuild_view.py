@@ -10,7 +10,8 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from receiver.commands.run import FAILURE, log_level_option, progress, say, with_settings
+from orbit.terminal.progress import progress
+from receiver.commands.run import FAILURE, log_level_option, say, with_settings
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure

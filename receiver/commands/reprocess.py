@@ -20,7 +20,8 @@ from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.named import is_named
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
-from receiver.commands.run import USAGE, fail, log_level_option, progress, read_settings, run, say
+from orbit.terminal.progress import progress
+from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed

@@ -15,7 +15,6 @@ from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
-from orbit.terminal.progress import progress as progress  # noqa: PLC0414 - the commands import it from here
 from receiver.commands.errors import EXPECTED, sentence
 from receiver.settings import DSN_VARIABLE, WRONG, load_consume
 from receiver.setup.subscribe import located

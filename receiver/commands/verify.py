@@ -14,8 +14,9 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, word
 from orbit.terminal.printer import json_option
+from orbit.terminal.progress import progress
 from receiver.commands.looking import discards_of_orbit
-from receiver.commands.run import FAILURE, clear_line, log_level_option, progress, read_located, read_settings, run, say
+from receiver.commands.run import FAILURE, clear_line, log_level_option, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.outbox.rows import Outbox
 from receiver.repair.verify.examine import examine

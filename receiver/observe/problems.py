@@ -30,7 +30,7 @@ STOPPED: Final = "events cannot be stored; "
 TESTED: Final = "the database is tested until they can"
 """The text of the check `outage` is STOPPED, followed by the reason if it is known, and otherwise by TESTED."""
 
-_REPAIR: Final = "Repair the function in RECEIVER_HANDLER. If you change its code, restart the receiver."
+_REPAIR: Final = "Repair the function that handles these results. If you change its code, restart the receiver."
 _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."

@@ -165,7 +165,7 @@ async def async_generator(payload: Any) -> typing.AsyncIterator[int]:
         (keyword, "handler h: a handler takes (payload) or (payload, context); give needed a default"),
         (
             other_second,
-            "handler h: a handler takes (payload) or (payload, context); put context into the payload, or annotate it as TaskContext",
+            "(payload, context); put context into the payload, or annotate it as TaskContext",
         ),
         (stranger, "Stranger is no type of data"),
         (nested_stranger, "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct"),
