@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 import time
 from collections import Counter
@@ -128,9 +129,9 @@ async def test_the_reason_of_an_unknown_is_kept_with_the_attempt(client: OrbitCl
         (attempt,) = await attempts(client, task_id)
         assert found.error_code == "HANDLER_EXITED"
         assert isinstance(attempt.result, Raw)
-        assert (
-            bytes(attempt.result) == b'{"exception":"SystemExit","reason":"the handler asked for the process\'s end"}'
-        )
+        said = json.loads(bytes(attempt.result))
+        assert said.pop("line").startswith("tests/integration/sdk/runner/test_platform.py:")
+        assert said == {"exception": "SystemExit", "reason": "the handler asked for the process's end"}
 
 
 async def test_a_running_task_is_cancelled_by_the_handlers_word(client: OrbitClient) -> None:

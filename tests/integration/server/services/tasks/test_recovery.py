@@ -292,6 +292,7 @@ async def test_a_summary_has_what_a_list_needs_and_neither_payload_nor_result(fl
     [summary] = (await floor.api.http.get("/v1/tasks", params={"state": "NEEDS_REVIEW"})).json()["tasks"]
 
     task = await floor.task(one.task.task_id)
+    assert (summary.pop("cause"), summary.pop("retried")) == (task["error_code"], False)
     same = summary.keys() - {"max_attempts"}
     assert {name: summary[name] for name in same} == {name: task[name] for name in same}
     assert summary.keys() == {
