@@ -85,16 +85,16 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
     assert wanted.items() <= last.objects[0].items()
     assert (old.objects[0]["error_code"], absent.code) == (code, 1)
 
-    async def search(url):
+    async def search(url, why=code):
         async with httpx.AsyncClient(base_url=url) as http:
             found, task = [(await http.get("/find", params={"id": one})).text for one in (KEY, first)]
             assert (await http.get("/find", params={"id": KEY.lower()})).status_code == 404
-        assert all(part in found for part in (first, second, "order.pay", code)), found
-        assert all(part in task for part in ("&lt;i&gt;Order", "北", "order.pay", code)), task
+        assert all(part in found for part in (first, second, "order.pay", why)), found
+        assert all(part in task for part in ("&lt;i&gt;Order", "北", "order.pay", why)), task
         assert "<i>" not in found + task
 
     async with served(node, platform_dsn) as orbit, Scene(load_consume(variables)).served() as inbox:
-        await search(orbit)
+        await search(orbit, "ConnectionError at")
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("receiver.inbox.look.FEW", -1)  # too large to read: first Orbit answers, then the index
