@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.processes.orbit_dev import ORBIT, Dev
 from tests.support.processes.sandbox_runs import line, rest
-from tests.support.processes.waiting import wait_until
+from tests.support.processes.waiting import SANDBOX_START_S, wait_until
 
 if TYPE_CHECKING:
     from tests.support.processes.sandbox_runs import Runs
@@ -131,7 +131,7 @@ def test_an_app_runs_its_edited_code_and_drains_at_the_end(runs: Runs) -> None:
 def test_an_app_can_be_corrected_while_it_starts_and_ends_with_a_killed_orbit_dev(runs: Runs) -> None:
     (runs.folder / "here/app.py").write_text("from receiver import App\napp = App()")
     process = runs.launch(*ORBIT, "dev", "--app", "app.py")
-    wait_until(lambda: "has no tasks" in runs.stderr(), "the reason")
+    wait_until(lambda: "has no tasks" in runs.stderr(), "the reason", deadline_s=SANDBOX_START_S)
     (runs.folder / "here/app.py").write_text(APP.replace("shop", "app") % "1")
     assert line(process).startswith("ORBIT_URL=")
 

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DEADLINE_S = 30.0
+SANDBOX_START_S = 180.0
+"""For a wait that includes the start of a sandbox, whose migrations alone take 15 s on an idle machine."""
 _POLL_S = 0.02
 
 
