@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Outcome(StrEnum):
+class CommitOutcome(StrEnum):
     """The result of a call of `run` in the database."""
 
     COMMITTED = "committed"
@@ -106,7 +106,7 @@ class Lane:
         self.name = name
         self.tally = Tally() if tally is None else tally
         self.stage = Stage.OPENING
-        self.last_outcome: Outcome | None = None
+        self.last_outcome: CommitOutcome | None = None
 
     @property
     def connected(self) -> bool:
@@ -335,7 +335,7 @@ class Lane:
             error = caught
         if error is None:
             self.stage = Stage.COMMITTED
-            self._settle(Outcome.COMMITTED)
+            self._settle(CommitOutcome.COMMITTED)
             return
         self._drop()
         errno = errno_of(error)
@@ -344,27 +344,27 @@ class Lane:
         elif errno is not None and classify(Stage.WORKING, errno) is Kind.RECONNECT:
             self._hosts.lost(self._generation)
         if errno is not None and classify(Stage.WORKING, errno) in refusals:
-            self._settle(Outcome.NOT_COMMITTED)
+            self._settle(CommitOutcome.NOT_COMMITTED)
             raise NotCommitted(errno, classify(Stage.WORKING, errno), Stage.WORKING)
-        self._settle(Outcome.UNCONFIRMED)
+        self._settle(CommitOutcome.UNCONFIRMED)
         unconfirmed = CommitUnconfirmed(errno, connection.connection_id)
         if isinstance(error, Exception):
             raise unconfirmed
         raise error from unconfirmed
 
-    def _settle(self, outcome: Outcome) -> None:
+    def _settle(self, outcome: CommitOutcome) -> None:
         self.last_outcome = outcome
         match outcome:
-            case Outcome.COMMITTED:
+            case CommitOutcome.COMMITTED:
                 self.tally.committed += 1
-            case Outcome.NOT_COMMITTED:
+            case CommitOutcome.NOT_COMMITTED:
                 self.tally.not_committed += 1
-            case Outcome.UNCONFIRMED:
+            case CommitOutcome.UNCONFIRMED:
                 self.tally.unconfirmed += 1
 
     def _settle_unless_handed_over(self) -> None:
         if self.stage in {Stage.OPENING, Stage.WORKING}:
-            self._settle(Outcome.NOT_COMMITTED)
+            self._settle(CommitOutcome.NOT_COMMITTED)
 
     async def hang_up(self) -> None:
         """Close the connection while no statement is under way. The next call opens another one."""

@@ -13,7 +13,7 @@ from orbit.mysql.abandoned import Abandoned, committing
 from orbit.mysql.allowance import Allowance, take_turn
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import Kind, NotCommitted, unconfirmed_behind
-from orbit.mysql.lane import Lane, Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Lane, Tally
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 
 if TYPE_CHECKING:
@@ -139,7 +139,11 @@ class LanePool:
                 return await lane.run(work, budget_s=_left(deadline))
             except BaseException as error:
                 unconfirmed = unconfirmed_behind(error)
-                if lane.last_outcome is Outcome.UNCONFIRMED and unconfirmed is not None and unconfirmed.errno is None:
+                if (
+                    lane.last_outcome is CommitOutcome.UNCONFIRMED
+                    and unconfirmed is not None
+                    and unconfirmed.errno is None
+                ):
                     self._abandoned.add(unconfirmed.connection_id)
                 raise
 

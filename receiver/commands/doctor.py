@@ -36,8 +36,8 @@ from receiver.setup.startup import (
     MIGRATE,
     USE_INNODB,
     DatabaseRefused,
-    look,
-    look_at_quarantine,
+    check_database,
+    check_quarantine,
     other_time_zone,
     tables_without_rollback,
 )
@@ -273,9 +273,9 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
 
 async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
     """Return what does not prevent a start, each with advice."""
-    _, tables = await look(transaction)
+    _, tables = await check_database(transaction)
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
-    if missing := await look_at_quarantine(transaction):
+    if missing := await check_quarantine(transaction):
         found.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
     ((database, roles),) = await transaction.fetch(_ROLES)
     using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")

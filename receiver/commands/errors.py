@@ -13,7 +13,7 @@ from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, Tr
 from orbit.terminal.lines import printable
 from receiver.consume.demo import DemoFailed
 from receiver.consume.run import SubscriptionRefused
-from receiver.inbox.look import TooLarge
+from receiver.inbox.queries import TooLarge
 from receiver.repair import RepairRefused
 from receiver.restore.replay import ReplayRefused
 from receiver.settings import DSN_VARIABLE

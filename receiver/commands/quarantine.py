@@ -33,14 +33,14 @@ from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.errors import sentence
-from receiver.commands.looking import ask_orbit, damage, discards_of_orbit, document, looking, with_discards
+from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
-from receiver.quarantine.refusal import KEPT, Refused, different, explain
+from receiver.quarantine.refusal import KEPT, Refusal, different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
 from receiver.restore.deliveries import PAGE, deliveries_in, frozen, tried_deliveries
@@ -88,7 +88,7 @@ def quarantine() -> None:
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """List refused events, the last ones first. At most 1,000 are kept; `receiver status` counts all."""
     out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
-    async with looking(settings) as (_, rows):
+    async with open_tables(settings) as (_, rows):
         entries = await with_discards(await rows.entries())
     with out.table(nothing="there are no refused events"):
         for entry in entries:
@@ -106,13 +106,13 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
 
     `different_members` has the names of the members that are not the same in both.
     """
-    async with looking(settings) as (look, rows):
+    async with open_tables(settings) as (queries, rows):
         if (found := await rows.read(delivery_id)) is None:
             fail(_unknown(delivery_id), FAILURE)
         entry, text = found
         said = _members(*await with_discards([entry]))
         if entry.recorded_event_id is not None:
-            stored = await look.event(entry.recorded_event_id)
+            stored = await queries.event(entry.recorded_event_id)
             if stored is not None:
                 said |= (
                     damage("event", stored.event, is_object=True)
@@ -183,7 +183,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     Run this after a repair. Results that wait for their next attempt come at once, and this try uses no attempt. Those
     that are EXPIRED get new attempts, which needs the permission events:manage. Discarded results stay discarded.
     """
-    async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+    async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
         discarded = await rows.discarded()
 
         def wanted(one: DeliveryRecord) -> bool:
@@ -244,7 +244,7 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     """
     first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
     out = Printer(as_json, ("delivery_id", "key", "handler", *first))
-    async with looking(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+    async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
         deliveries = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED)
         known = {
             one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
@@ -335,7 +335,7 @@ async def _discard_copies(
     async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
         said = without[event.event_id].cause or "Orbit has no cause"
         reason = next((one for one in KEPT if said.startswith(one)), Outcome.UNAVAILABLE)
-        refused = Refused.of(without[event.event_id].delivery_id, event, reason, Exception(said))
+        refused = Refusal.of(without[event.event_id].delivery_id, event, reason, Exception(said))
         await rows.keep(refused, even_if_full=True)
     await rows.discard(*chosen)
     return list(chosen)

@@ -16,17 +16,17 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import line, members, shown, word
 from orbit.terminal.printer import Printer, json_option
-from receiver.commands.looking import (
+from receiver.commands.outbox import members_of as entry_members
+from receiver.commands.reading import (
     EVENT_FIRST,
     ID_IN_TEXT,
     ask_orbit,
     damage,
     document,
-    looking,
     members_of,
+    open_tables,
     with_discards,
 )
-from receiver.commands.outbox import members_of as entry_members
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.inbox.body import Body, body_of
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by
@@ -37,7 +37,7 @@ from receiver.settings import load
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
-    from receiver.inbox.look import Look
+    from receiver.inbox.queries import Queries
     from receiver.outbox.rows import Entry
     from receiver.quarantine.rows import Quarantine
     from receiver.settings import Settings
@@ -74,18 +74,18 @@ async def show_task(
     """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
-    async with looking(settings) as (look, rows):
+    async with open_tables(settings) as (queries, rows):
         failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
         sent = None
         if key is not None:
             sent = await _in_outbox(settings, key)
-            wanted = await _last_task(settings, look, key, sent)
-        if (view := await look.view(wanted)) is None:
+            wanted = await _last_task(settings, queries, key, sent)
+        if (view := await queries.view(wanted)) is None:
             if sent is not None:
                 Printer(as_json).members(await _story(sent))
             _missing(settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent))
-        last = await look.events([view.last_event_id])
+        last = await queries.events([view.last_event_id])
     row = {
         "task_id": wanted,
         "state": view.state,
@@ -121,8 +121,8 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     `event_id_in_text` is then this other id. `pruned` is true if `receiver prune` has removed the result, and
     `result_sha256` is then its digest.
     """
-    async with looking(settings) as (look, _):
-        if (stored := await look.event(event_id)) is None:
+    async with open_tables(settings) as (queries, _):
+        if (stored := await queries.event(event_id)) is None:
             _missing(settings, f"event {event_id}")
     body = body_of(stored.event, stored.sha256)
     found = members_of(stored) | {"sha256": word(stored.sha256)}
@@ -136,18 +136,18 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
 
 async def _in_outbox(settings: Settings, key: str) -> Entry | None:
     """Return the row with this key. If it was written with and without a queue, prefer one that is not submitted."""
-    async with Lane(settings.dsn, name="receiver-look") as lane:
+    async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         rows = await outbox.keyed(key)
         rows = await outbox.own(rows) or rows
     return min(rows, key=lambda one: one.state == Sending.SUBMITTED, default=None)
 
 
-async def _last_task(settings: Settings, look: Look, key: str, sent: Entry | None) -> str:
+async def _last_task(settings: Settings, queries: Queries, key: str, sent: Entry | None) -> str:
     """Return the id of the last task with this key that has a stored result, or an empty text."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            events = [told_by(one) for one in await by_key(look, client, key)]
+            events = [told_by(one) for one in await by_key(queries, client, key)]
     except NoKeyIndex as error:
         if sent is None:
             raise

@@ -26,8 +26,8 @@ from orbit.terminal.options import AddressOption
 from orbit.terminal.printer import Printer, json_option
 from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
-from receiver.inbox.look import Look, TooLarge
 from receiver.inbox.outcome import Outcome
+from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
@@ -38,7 +38,7 @@ from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.fence import is_paused
 from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.settings import load_consume
-from receiver.setup.startup import look_at_quarantine
+from receiver.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -214,8 +214,8 @@ def _get(http: Address, path: str) -> bytes:
 
 
 async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) -> dict[str, Any] | str:
-    look = Look(lane, **settings.scope, budget_s=ANSWER_S)
-    tables = await look.tables()
+    queries = Queries(lane, **settings.scope, budget_s=ANSWER_S)
+    tables = await queries.tables()
     found: dict[str, Any] = {}
     for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
         if table not in tables.sizes:
@@ -227,15 +227,15 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
     }
     found["quarantined"] = None
-    if not await lane.read(look_at_quarantine, budget_s=ANSWER_S):
+    if not await lane.read(check_quarantine, budget_s=ANSWER_S):
         waiting = await Quarantine(lane, **settings.scope).open_ids()
         with suppress(OrbitError):  # the question for the backlog reports it
             waiting -= await discarded_in_orbit(client, settings.subscription_id, waiting)
         found["quarantined"] = len(waiting)
     try:
-        oldest, newest = await look.times()
+        oldest, newest = await queries.times()
         if tables.searchable:
-            (found["stored_last_24_h"],) = await look.stored([(tables.now - DAY, tables.now + DAY)])
+            (found["stored_last_24_h"],) = await queries.stored([(tables.now - DAY, tables.now + DAY)])
     except TooLarge as error:
         return found | {"note": str(error)}
     if oldest is not None and newest is not None:

@@ -14,12 +14,12 @@ from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import shown
 from orbit.terminal.printer import Printer, json_option
-from receiver.commands.looking import EVENT_FIRST, looking, members_of
+from receiver.commands.reading import EVENT_FIRST, members_of, open_tables
 from receiver.commands.run import say, with_settings
 from receiver.settings import load
 
 if TYPE_CHECKING:
-    from receiver.inbox.look import Look, StoredEvent
+    from receiver.inbox.queries import Queries, StoredEvent
     from receiver.settings import Settings
 
 PAGE: Final = 200
@@ -32,8 +32,8 @@ STOP_S: Final = 2.0
 class Tail:
     """Finds new events. Several can be stored at the same time, so their times are not enough to find all."""
 
-    def __init__(self, look: Look) -> None:
-        self._look = look
+    def __init__(self, queries: Queries) -> None:
+        self._queries = queries
         self._seen: set[str] | None = None
 
     async def next(self, first: int) -> tuple[list[StoredEvent], bool]:
@@ -41,13 +41,13 @@ class Tail:
 
         The first call returns at most `first` events. Raises NotCommitted and TooLarge. Safe to cancel.
         """
-        newest = await self._look.newest(PAGE)
+        newest = await self._queries.newest(PAGE)
         if self._seen is None:
             chosen, missed = newest[:first], False
         else:
             chosen = [event_id for event_id in newest if event_id not in self._seen]
             missed = len(chosen) == PAGE
-        events = await self._look.events(chosen)
+        events = await self._queries.events(chosen)
         self._seen = set(newest)
         return events, missed
 
@@ -70,8 +70,8 @@ async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
 
 
 async def _follow(settings: Settings, lines: int, out: Printer) -> None:
-    async with looking(settings) as (look, _):
-        source = Tail(look)
+    async with open_tables(settings) as (queries, _):
+        source = Tail(queries)
         away = False
         while not reader_left():
             try:

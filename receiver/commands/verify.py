@@ -15,7 +15,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, word
 from orbit.terminal.printer import json_option
 from orbit.terminal.progress import progress
-from receiver.commands.looking import discards_of_orbit
+from receiver.commands.reading import discards_of_orbit
 from receiver.commands.run import FAILURE, clear_line, log_level_option, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.outbox.rows import Outbox
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
 
     from orbit.mysql.dsn import DSN
-    from receiver.repair.verify.rules import Refused
+    from receiver.repair.verify.rules import QuarantinedIds
     from receiver.settings import ConsumeSettings
 
 
@@ -106,7 +106,7 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
                     say(f"Orbit has removed the events up to {until}, so only the last of them were compared")
 
 
-def _refused(one: Refused) -> Fault:
+def _refused(one: QuarantinedIds) -> Fault:
     detail = f"this event was refused ({one.reason}) and waits for a person; run: receiver quarantine show"
     return Fault(Problem.EVENT_REFUSED, f"{detail} {one.delivery_id}", one.task_id, one.event_id, one.delivery_id)
 

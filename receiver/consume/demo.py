@@ -24,8 +24,8 @@ from orbit.sdk import (
     TaskState,
     new_operation_key,
 )
-from receiver.inbox.look import CALL_S, Look
 from receiver.inbox.outcome import Applied, EventRefused, Undecided
+from receiver.inbox.queries import CALL_S, Queries
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.setup.binding import read_database
@@ -166,7 +166,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        view = await Look(self._lane, **self._settings.scope, budget_s=CALL_S).view(self._task_id)
+        view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")
         if (view.state, view.last_event_id, view.applied_events) != (TaskState.CANCELLED, event_id, 1):

@@ -7,7 +7,7 @@ store, calls                the transaction, and the calls of the handler in it
 outcome, record             no I/O: the possible outcomes, and the rows of an event
 schema, statements          all tables of the receiver, and the SQL of the transaction
 event_sql, view_sql         all other SQL of the inbox and of the views, which `access` runs
-look                        read-only queries for commands and the page
+queries                     read-only queries for commands and the page
 state                       the receiver's notes in `receiver_state`
 body                        no I/O: the text of a stored event, whole or pruned
 

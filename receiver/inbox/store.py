@@ -86,7 +86,7 @@ class Store:
         self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         # For how many more groups duplicates, and stale events, are expected.
-        self._looks = self._compares = 0
+        self._lookups = self._compares = 0
 
     async def apply(self, event: Event, *, budget_s: float = CALL_S) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
@@ -135,12 +135,12 @@ class Store:
 
     async def _reconcile(self, records: Sequence[Record], deadline: float, calls: Calls | None) -> dict[str, Verdict]:
         """Write the events as if all were new. After error 1062, compare digests and write the rest."""
-        look, compare = self._looks > 0, self._compares > 0
-        self._looks, self._compares = self._looks - look, self._compares - compare
+        lookup, compare = self._lookups > 0, self._compares > 0
+        self._lookups, self._compares = self._lookups - lookup, self._compares - compare
         verdicts: dict[str, Verdict] = {}
         duplicates = not_newer = 0
         while True:
-            if look:
+            if lookup:
                 verdicts |= await self._known(records, deadline)
             if not (records := [record for record in records if record.event_id not in verdicts]):
                 return verdicts
@@ -155,14 +155,14 @@ class Store:
                 return verdicts | await self._lane.run(work, budget_s=self._left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
-                look, duplicates = True, duplicates + 1
+                lookup, duplicates = True, duplicates + 1
             except _Conflicts as conflicts:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
                 # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
                 if error.errno != NOT_NEWER or (not_newer := not_newer + 1) == ROUNDS:
                     raise
-                look, compare = False, True
+                lookup, compare = False, True
 
     def _wait_sql(self, record: Record) -> str:
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
@@ -176,7 +176,7 @@ class Store:
         asked = {**self.scope, "event_ids": list(given)}
         rows = await self._lane.read(lambda tx: tx.fetch_last(SELECT_MANY, asked), budget_s=self._left(deadline))
         if rows:
-            self._looks = min(len(records), LOOKAHEAD_GROUPS)
+            self._lookups = min(len(records), LOOKAHEAD_GROUPS)
         return {
             name: _KNOWN[bool(applied)] if sha256 == given[name] else EventConflict(name, sha256, given[name])
             for name, sha256, applied in rows

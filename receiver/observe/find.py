@@ -9,13 +9,13 @@ import msgspec
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.event_sql import KEY_INDEX
-from receiver.inbox.look import TooLarge
+from receiver.inbox.queries import TooLarge
 from receiver.restore.deliveries import frozen, tried_deliveries
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
-    from receiver.inbox.look import Look, StoredEvent
+    from receiver.inbox.queries import Queries, StoredEvent
 
 
 class NoKeyIndex(TooLarge):
@@ -61,20 +61,20 @@ def told_by(stored: StoredEvent) -> Told:
         return Told()
 
 
-async def by_key(look: Look, client: OrbitClient, key: str) -> list[StoredEvent]:
+async def by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:
     """Return stored events of the tasks with a key, oldest first. Raises NoKeyIndex and NotCommitted. Safe to cancel.
 
     For a large inbox without the index, Orbit names the tasks, and only the last event of each is returned.
     """
     try:
-        return [one for one in await look.keyed(key) if told_by(one).key == key]
+        return [one for one in await queries.keyed(key) if told_by(one).key == key]
     except TooLarge:
         try:
             page = await client.find_tasks(key)
         except OrbitError as error:
             raise NoKeyIndex(error) from None
-    views = [await look.view(task.task_id) for task in page.tasks]
-    return await look.events([view.last_event_id for view in views if view is not None])
+    views = [await queries.view(task.task_id) for task in page.tasks]
+    return await queries.events([view.last_event_id for view in views if view is not None])
 
 
 async def failed_in_orbit(

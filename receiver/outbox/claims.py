@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.transaction import Asked, Transaction
-    from receiver.outbox.outcome import Outcome
+    from receiver.outbox.outcome import SendResult
 
 LEASE_S: Final = 15
 """Other relays leave claimed rows alone for so long. A request to Orbit ends sooner."""
@@ -118,11 +118,11 @@ async def claim(
     return rows
 
 
-async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, Outcome]) -> None:
+async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult]) -> None:
     """Record the outcomes. A row that the application has locked meanwhile is left for a later try."""
     tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
-    failed: dict[Outcome, list[str]] = defaultdict(list)
+    failed: dict[SendResult, list[str]] = defaultdict(list)
     for key, sha256, state in await transaction.fetch(
         LOCK_THESE, {"queue_id": queue_id, "keys": [k for k, _ in tried]}
     ):

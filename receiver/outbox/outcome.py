@@ -23,7 +23,7 @@ class State(StrEnum):
     DISCARDED = "discarded"
 
 
-class Outcome(NamedTuple):
+class SendResult(NamedTuple):
     """The next state of a row, with the id of its task, or with the reason why it has none."""
 
     state: State
@@ -31,14 +31,14 @@ class Outcome(NamedTuple):
     task_id: str | None = None
 
 
-DAMAGED: Final = Outcome(State.REFUSED, "somebody has changed the column request, so it cannot be read")
-AMBIGUOUS: Final = Outcome(
+DAMAGED: Final = SendResult(State.REFUSED, "somebody has changed the column request, so it cannot be read")
+AMBIGUOUS: Final = SendResult(
     State.REFUSED,
     "it names no queue, but receivers of several queues use this database. Give further tasks a queue_id, or set"
     " ORBIT_QUEUE_ID. After a restore, it may already have gone to its queue, and would run again in another."
     " With the credentials of its queue, run: receiver outbox retry KEY --to-this-queue",
 )
-FORGOTTEN: Final = Outcome(
+FORGOTTEN: Final = SendResult(
     State.REFUSED,
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
@@ -51,18 +51,18 @@ HELD: Final = (
 _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
 
 
-def outcome_of(result: SubmitResult, *, alone: bool) -> Outcome:
+def outcome_of(result: SubmitResult, *, alone: bool) -> SendResult:
     """Only a refusal of the task itself sets it aside. After any other error, such as of the credential, it waits.
 
     `alone` says that the request had no other task. Only then is a proxy's limit for its size the fault of this one.
     """
     if not isinstance(result, OrbitError):
-        return Outcome(State.SUBMITTED, task_id=result.task.task_id)
+        return SendResult(State.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
-        return Outcome(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
+        return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
         reason += "; discard it, and write it again with a new key"
-    return Outcome(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])
+    return SendResult(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])

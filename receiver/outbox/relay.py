@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from orbit.sdk.http.tasks import Keyed
     from receiver.outbox.claims import Claimed
-    from receiver.outbox.outcome import Outcome
+    from receiver.outbox.outcome import SendResult
 
 BATCHES: Final = 2
 """While Orbit works on one batch, the database works on the other."""
@@ -164,7 +164,7 @@ class Relay:
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")
 
-    async def _submit(self, rows: list[Claimed], ambiguous: bool) -> dict[Claimed, Outcome]:
+    async def _submit(self, rows: list[Claimed], ambiguous: bool) -> dict[Claimed, SendResult]:
         outcomes = {row: AMBIGUOUS for row in rows if ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:
@@ -184,14 +184,14 @@ class Relay:
         results = await self._client.submit_many(tasks.values())
         return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}
 
-    def _pace(self, outcomes: dict[Claimed, Outcome]) -> None:
+    def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
         """A proxy can refuse a whole request for one task, so failures make batches smaller."""
         if all(one.state is State.WAITING for one in outcomes.values()):
             self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
         else:
             self._failures, self._most = 0, min(SUBMIT_MAX, 2 * self._most)
 
-    def _count(self, outcomes: dict[Claimed, Outcome]) -> None:
+    def _count(self, outcomes: dict[Claimed, SendResult]) -> None:
         """Count and log the outcomes."""
         counts = Counter(one.state for one in outcomes.values())
         self.submitted += counts[State.SUBMITTED]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
-from receiver.quarantine.refusal import KEPT, Refused
+from receiver.quarantine.refusal import KEPT, Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class Keeper:
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
-        self._waiting: asyncio.Queue[Refused] = asyncio.Queue(WAITING)
+        self._waiting: asyncio.Queue[Refusal] = asyncio.Queue(WAITING)
         self._length = 0
         self._full_until = 0.0
         self._quiet_until: dict[str, float] = {}
@@ -54,7 +54,7 @@ class Keeper:
         """Hand an event over, or the text of an invalid one, if `outcome` is in KEPT. This never waits."""
         if outcome not in KEPT:
             return
-        refused = Refused.of(delivery_id, event, outcome, error)
+        refused = Refusal.of(delivery_id, event, outcome, error)
         if self._waiting.full() or self._length + len(refused.text) > WAITING_LENGTH:
             self._fail(refused, "too many events were refused at the same time")
         else:
@@ -101,7 +101,7 @@ class Keeper:
             finally:
                 self._waiting.task_done()
 
-    def _fail(self, refused: Refused, reason: str) -> None:
+    def _fail(self, refused: Refusal, reason: str) -> None:
         self.failed += 1
         if (now := time.monotonic()) >= self._quiet_until.get(reason, 0.0):
             self._quiet_until[reason] = now + QUIET_S

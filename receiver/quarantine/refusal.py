@@ -24,7 +24,7 @@ _NAMES: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "h
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Refused:
+class Refusal:
     """A refused event. `text` is the canonical text of the event as it arrived.
 
     The ids are None if the event has no valid ones. `recorded_sha256` is the digest of the stored event with the same

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.quarantine.refusal import Refused
+    from receiver.quarantine.refusal import Refusal
 
 MOST: Final = 1000
 """So many events are kept for each receiver name and queue. Receivers that refuse at the same time can exceed it by one
@@ -152,7 +152,7 @@ class Quarantine:
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._fetch = Rows(lane, self._scope, CALL_S).fetch
 
-    async def keep(self, refused: Refused, *, even_if_full: bool = False) -> None:
+    async def keep(self, refused: Refusal, *, even_if_full: bool = False) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
         key = {**self._scope, "delivery_id": refused.delivery_id}
 

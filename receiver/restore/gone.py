@@ -52,17 +52,17 @@ class Gone:
 
     async def find(self) -> list[str]:
         """Return the ids of such events. There can be more."""
-        return (await self._look())[1]
+        return (await self._compare())[1]
 
     async def note(self, missing: Sequence[str] = ()) -> list[str]:
         """Like `find`, but remember them, and also events that are `missing` while Orbit still has them."""
-        before, gone, kept = await self._look()
+        before, gone, kept = await self._compare()
         await self._save(before, _Note(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MOST], before.dismissed))
         return gone
 
     async def dismiss(self) -> list[str]:
         """Like `find`, but stop reporting them."""
-        before, gone, kept = await self._look()
+        before, gone, kept = await self._compare()
         await self._save(before, _Note(tuple(kept), (*gone, *before.dismissed)[: 2 * MOST]))
         return gone
 
@@ -71,7 +71,7 @@ class Gone:
         page = await unless_older(self._client.list_replay(self._subscription_id, task_id="0" * 32))
         return None if page is None else page.removed_until or None
 
-    async def _look(self) -> tuple[_Note, list[str], list[str]]:
+    async def _compare(self) -> tuple[_Note, list[str], list[str]]:
         """Return the note, and of the events that are not stored those that Orbit lacks, and those that it has."""
         note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _Note()
         removed = await unless_older(self._client.list_removed(self._subscription_id))

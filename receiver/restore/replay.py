@@ -31,7 +31,7 @@ from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
 from receiver.inbox.state import usable
 from receiver.inbox.store import Store
-from receiver.quarantine.refusal import Refused
+from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.restore.excused import read_excuses
 from receiver.setup.binding import unless_older
@@ -251,7 +251,7 @@ class Replay:
         return left
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
-        refused = Refused.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)
+        refused = Refusal.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)
         self.counts.refused += 1
         kept = True
         try:

@@ -86,16 +86,16 @@ class LossWatch:
         if not self._usable and await state.usable(self._lanes) is not None:
             return  # the start has said so
         self._usable = True
-        await self._look()
+        await self._compare()
         self._checked.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             await self._repair()
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
-            await self._look()
+            await self._compare()
 
-    async def _look(self) -> None:
+    async def _compare(self) -> None:
         missing = await self._check.missing(advance=True)
         # A database that has not gone back lacks nothing that Orbit removes, so most rounds need not ask.
         if missing or self.missing != 0 or self.gone or self._check.went_back:

@@ -64,10 +64,10 @@ async def check_at_start(lane: Lane) -> None:
 
     Log a warning for harmless additions to the tables, and one if the quarantine cannot be used.
     """
-    settings, tables = await lane.read(look, budget_s=CALL_S)
+    settings, tables = await lane.read(check_database, budget_s=CALL_S)
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
-    if missing := await lane.read(look_at_quarantine, budget_s=CALL_S):
+    if missing := await lane.read(check_quarantine, budget_s=CALL_S):
         _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE)
     if tables.harmless:
         _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
@@ -114,18 +114,18 @@ async def check_handler_tables(lane: Lane) -> None:
 
 async def check_again(lane: Lane) -> None:
     """Raise DatabaseRefused if events could be lost or stored wrongly, or NotCommitted without an answer."""
-    settings, tables = await lane.read(look, budget_s=CALL_S)
+    settings, tables = await lane.read(check_database, budget_s=CALL_S)
     if refused := [*settings, *tables.breaking]:
         raise DatabaseRefused(refused)
 
 
-async def look(transaction: Transaction) -> tuple[list[Problem], Differences]:
+async def check_database(transaction: Transaction) -> tuple[list[Problem], Differences]:
     """Return the wrong settings of the server, and the differences of the tables."""
     settings = await check_settings(transaction, Requirements())
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES))
 
 
-async def look_at_quarantine(transaction: Transaction) -> str | None:
+async def check_quarantine(transaction: Transaction) -> str | None:
     """Return why refused events cannot be kept, or None. A receiver works without this table."""
     found = judge_shape(QUARANTINE_SHAPE, await read_tables(transaction, QUARANTINE_SHAPE))
     return "; ".join(map(str, found.breaking)) or None

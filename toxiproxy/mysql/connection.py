@@ -22,7 +22,7 @@ from toxiproxy.common.faults import (
 from toxiproxy.common.journal import Point
 from toxiproxy.common.link import Link
 from toxiproxy.mysql.packets import Packet, PacketReader, error_packet
-from toxiproxy.mysql.session import Command, Greeted, LoggedIn, MySQLSession, Refused, Reply, Unsolicited
+from toxiproxy.mysql.session import Command, Greeted, LoggedIn, LoginFailed, MySQLSession, Reply, Unsolicited
 
 _SSL_CONNECTION_ERROR: Final = 2026
 
@@ -53,7 +53,7 @@ class MySQLConnection(Link):
         match self._session.from_client(packet):
             case None:
                 await self.server.send(packet.raw)
-            case Refused(wanted):
+            case LoginFailed(wanted):
                 await self._refuse(packet, wanted)
             case Command() as command:
                 await self._take_command(packet, command)

@@ -90,7 +90,7 @@ class Unsolicited:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class LoginFailed:
     """The client asked for TLS or another capability that the greeting did not offer."""
 
     wanted: str
@@ -127,7 +127,7 @@ class MySQLSession:
         """Whether no answer is outstanding."""
         return not self._pending
 
-    def from_client(self, packet: Packet) -> Command | Refused | None:
+    def from_client(self, packet: Packet) -> Command | LoginFailed | None:
         """Take a packet from the client. None means that it can simply be forwarded.
 
         Raises ProtocolViolation for an unknown command.
@@ -170,16 +170,16 @@ class MySQLSession:
             case Phase.COMMAND:
                 return self._reply(payload)
 
-    def _response(self, payload: bytes) -> Refused | None:
+    def _response(self, payload: bytes) -> LoginFailed | None:
         capabilities = handshake.read_capabilities(payload)
         if capabilities & handshake.CLIENT_SSL:
-            return Refused("TLS")
+            return LoginFailed("TLS")
         if capabilities & (handshake.CLIENT_COMPRESS | handshake.CLIENT_ZSTD_COMPRESSION_ALGORITHM):
-            return Refused("compression")
+            return LoginFailed("compression")
         if capabilities & handshake.CLIENT_OPTIONAL_RESULTSET_METADATA:
-            return Refused("optional result set metadata")
+            return LoginFailed("optional result set metadata")
         if not capabilities & handshake.CLIENT_PROTOCOL_41:
-            return Refused("a protocol older than 4.1")
+            return LoginFailed("a protocol older than 4.1")
         self._capabilities = capabilities
         self.phase = Phase.LOGIN
         return None

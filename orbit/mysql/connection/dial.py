@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from orbit.files import UnusableFile
-from orbit.mysql.connection.driver import Connection, Refused, errno_of
+from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
 from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions, is_socket
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage, classify
@@ -140,7 +140,7 @@ class Dialer:
         )
         await connection.send(settings.encode())
         if not connection.doubles_quotes:
-            raise Refused("the session did not accept NO_BACKSLASH_ESCAPES")
+            raise LoginRefused("the session did not accept NO_BACKSLASH_ESCAPES")
         if len(self._dsn.hosts) == 1:
             return
         result = await connection.send(read_only_statement(version).encode())
@@ -182,7 +182,7 @@ def explain(error: Exception, address: str) -> NotCommitted:
     """Convert a connection failure. `address` is what was tried. No I/O."""
     errno = errno_of(error)
     match error:
-        case Refused():
+        case LoginRefused():
             return NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, str(error))
         case _ReadOnly():
             return NotCommitted(errno, Kind.RECONNECT, Stage.OPENING, f"{address}: {READ_ONLY}")

@@ -49,7 +49,7 @@ _KEEPALIVE_PROBES: Final = 3
 _OWN_IDS: Final = itertools.count(-1, -1)
 
 
-class Refused(Exception):
+class LoginRefused(Exception):
     """The client refuses to log in to this server. The reason is a fixed text."""
 
 
@@ -287,11 +287,11 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     async def _get_server_information(self) -> None:
         await super()._get_server_information()
         if "mariadb" in self.server_version.lower():
-            raise Refused("the server is MariaDB, not MySQL")
+            raise LoginRefused("the server is MariaDB, not MySQL")
 
     async def _request_authentication(self) -> None:
         if self._ssl_context is not None and not self.server_capabilities & CLIENT.SSL:
-            raise Refused("the server offers no TLS")
+            raise LoginRefused("the server offers no TLS")
         await super()._request_authentication()
 
 

@@ -11,7 +11,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
-from receiver.inbox.look import Look, TooLarge
+from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.mistakes import Recorded, recorded
 from receiver.observe.reviews import count_reviews
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.sdk import OrbitClient
-    from receiver.inbox.look import StoredEvent, Tables
+    from receiver.inbox.queries import StoredEvent, Tables
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import Entry
     from receiver.settings import ConsumeSettings
@@ -73,7 +73,7 @@ class Day(NamedTuple):
 
 
 class Facts:
-    """Knows what a running receiver, its database and Orbit say. `look` is for single rows."""
+    """Knows what a running receiver, its database and Orbit say. `queries` is for single rows."""
 
     def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
         self.settings = settings
@@ -81,7 +81,7 @@ class Facts:
         self._client = client
         # Connections of its own, so that people who look never take one from the events, unless they are limited.
         self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance)
-        self.look = Look(self._lanes, **settings.scope, budget_s=ANSWER_S)
+        self.queries = Queries(self._lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self._lanes, **settings.scope)
         self.outbox = Outbox(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
         self._counted: dict[datetime, int] = {}
@@ -112,7 +112,7 @@ class Facts:
         return stored._replace(day=await self._day(stored.tables.now))
 
     async def _read_tables(self) -> Stored | str:
-        tables = await self.look.tables()
+        tables = await self.queries.tables()
         if "receiver_inbox" not in tables.sizes:
             return "the table receiver_inbox does not exist"
         refused = await self.quarantine.waiting(REFUSED) if "receiver_quarantine" in tables.sizes else None
@@ -121,8 +121,8 @@ class Facts:
         unsent = await self.outbox.summary()
         try:
             if tables.searchable:
-                events = await self.look.older(tables.now + PERIOD, "", EVENTS)
-                oldest, _ = await self.look.times()
+                events = await self.queries.older(tables.now + PERIOD, "", EVENTS)
+                oldest, _ = await self.queries.times()
                 return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent)
         except TooLarge:
             pass  # more rows than MySQL has estimated
@@ -143,7 +143,7 @@ class Facts:
         while missing and clock() < stop:
             asked, missing = missing[:batch], missing[batch:]
             try:
-                counts = await self.look.stored([(begin, begin + PERIOD) for begin in asked])
+                counts = await self.queries.stored([(begin, begin + PERIOD) for begin in asked])
             except (DatabaseError, TooLarge):
                 break
             self._counted |= dict(zip(asked, counts, strict=True))

@@ -20,7 +20,7 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 from orbit.terminal.shell import option
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
-from receiver.inbox.look import TooLarge
+from receiver.inbox.queries import TooLarge
 from receiver.observe.find import Told, by_key, failed_in_orbit, told_by
 from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address, Request
     from orbit.sdk import OrbitClient
-    from receiver.inbox.look import StoredEvent
+    from receiver.inbox.queries import StoredEvent
     from receiver.observe.monitor import Monitor
     from receiver.observe.tally import Periods, Tally
     from receiver.settings import ConsumeSettings
@@ -130,19 +130,19 @@ class Pages:
     async def events(self, request: Request) -> Content:
         """List the events before a position."""
         at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
-        found = await self._facts.look.older(at, parse_id(request.query.get("id"), "id"), PAGE + 1)
+        found = await self._facts.queries.older(at, parse_id(request.query.get("id"), "id"), PAGE + 1)
         rows = [_row(one) for one in found[:PAGE]]
         return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
 
     async def find(self, request: Request) -> Content:
         """Show the task and the event with an id or a key. With `text`, also the result and the stored text."""
-        look = self._facts.look
+        queries = self._facts.queries
         key, as_id = parse_search(request.query.get("id", ""))
         wanted = as_id or key
         async with asyncio.timeout(FIND_S):
-            view, event = await look.view(wanted), await look.event(wanted)
+            view, event = await queries.view(wanted), await queries.event(wanted)
             refused = await self._facts.quarantine.about(as_id, key)
-            last = [] if view is None else await look.events([view.last_event_id])
+            last = [] if view is None else await queries.events([view.last_event_id])
             unsent = await self._facts.outbox.keyed(key)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
         asking = partial(failed_in_orbit, self._client, self._facts.settings.subscription_id, as_id, key)
@@ -166,7 +166,7 @@ class Pages:
 
     async def _keyed(self, key: str, *, optional: bool) -> list[Row]:
         try:
-            return [_row(one) for one in reversed(await by_key(self._facts.look, self._client, key))]
+            return [_row(one) for one in reversed(await by_key(self._facts.queries, self._client, key))]
         except TooLarge:
             if optional:  # it can be an id, or the quarantine knows it
                 return []

@@ -25,7 +25,7 @@ from orbit.protocol.json.values import parse_any_time
 from receiver.inbox import event_sql, state, view_sql
 from receiver.inbox.access import Rows, again
 from receiver.inbox.body import Body, body_of, without_result
-from receiver.inbox.look import SIZES
+from receiver.inbox.queries import SIZES
 from receiver.quarantine import rows as quarantine
 from receiver.repair import RepairRefused
 from receiver.repair.prune.removal import OldEvent, OldView, removable

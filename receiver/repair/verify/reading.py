@@ -12,10 +12,10 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from receiver.inbox import event_sql, view_sql
 from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.look import SIZES
+from receiver.inbox.queries import SIZES
 from receiver.inbox.statements import SELECT_MANY, SELECT_SCOPES
 from receiver.quarantine import rows as quarantine
-from receiver.repair.verify.rules import Refused, Scope, Stored, View, read_stored
+from receiver.repair.verify.rules import QuarantinedIds, Scope, Stored, View, read_stored
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection
@@ -64,10 +64,10 @@ class Reader:
         rows += await if_migrated(fetch(quarantine.SCOPES), or_denied=False) or ()
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
-    async def refused(self, scope: Scope) -> list[Refused]:
+    async def refused(self, scope: Scope) -> list[QuarantinedIds]:
         """Return the events of the quarantine that wait for a person."""
         rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
-        return [Refused(*row) for row in rows or ()]
+        return [QuarantinedIds(*row) for row in rows or ()]
 
     async def each_event(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[Stored]]:
         """Read the inbox. Events that are stored meanwhile may be missing. With `again`, the rows do not count."""

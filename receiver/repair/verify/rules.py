@@ -71,7 +71,7 @@ class Scope(NamedTuple):
     queue_id: str
 
 
-class Refused(NamedTuple):
+class QuarantinedIds(NamedTuple):
     """The ids of an event of the quarantine that waits for a person. The last one is that of the stored event."""
 
     delivery_id: str
@@ -196,7 +196,7 @@ def repairable(fault: Fault) -> bool:
     return fault.view is not None and fault.view.result_sha256 == stored.content.result_digest
 
 
-def contested(fault: Fault, refused: Iterable[Refused]) -> bool:
+def contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
     """Return whether a refused event contradicts what the inbox has, so that a view must not be written from it.
 
     If somebody changes a stored event together with its digest, the row looks right. Then the view still has the right

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, unconfirmed_behind
-from orbit.mysql.lane import Lane, Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Lane, Tally
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
@@ -51,7 +51,7 @@ async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int
     await proxy.journal.wait_for(lambda entry: (entry.connection, entry.point) == (number, Point.CLIENT_CLOSED), 15)
     commands = len(proxy.journal.at(Point.COMMAND, Point.COMMIT, connection=number))
     await lane.run(inserting("next"), budget_s=BUDGET_S)
-    assert lane.last_outcome is Outcome.COMMITTED
+    assert lane.last_outcome is CommitOutcome.COMMITTED
     assert (tally.opened, tally.dropped) == (2, 1)
     assert len(proxy.journal.at(Point.COMMAND, Point.COMMIT, connection=number)) == commands
 
@@ -81,7 +81,7 @@ async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
         assert caught.value.connection_id == (await armed.wait(PATIENCE_S)).thread_id
         assert caught.value.errno == errno
         assert caught.value.__context__ is None
-        assert lane.last_outcome is Outcome.UNCONFIRMED
+        assert lane.last_outcome is CommitOutcome.UNCONFIRMED
         await eventually(bench.ids, lambda rows: rows == ["a", "b"])
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
 
@@ -97,7 +97,7 @@ async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
                 await lane.run(inserting("a"), budget_s=BUDGET_S)
         assert armed.fired
         assert caught.value.errno == errno
-        assert lane.last_outcome is Outcome.UNCONFIRMED
+        assert lane.last_outcome is CommitOutcome.UNCONFIRMED
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
         if end is not End.SILENCE:
             await bench.gone(caught.value.connection_id)
@@ -168,7 +168,7 @@ async def test_a_cancellation_inside_commit_passes_on_and_is_recorded_as_unconfi
         unconfirmed = unconfirmed_behind(caught.value)
         assert unconfirmed is caught.value.__cause__
         assert unconfirmed is not None
-        assert lane.last_outcome is Outcome.UNCONFIRMED
+        assert lane.last_outcome is CommitOutcome.UNCONFIRMED
         release.set()
         await eventually(bench.ids, lambda rows: rows == ["a"])
         await _goes_on_with_a_new_connection(lane, proxy, unconfirmed.connection_id)
@@ -190,7 +190,7 @@ async def test_a_timeout_of_the_callers_own_leaves_the_unconfirmed_commit_visibl
         with pytest.raises(TimeoutError) as caught:
             await settled(task)
         assert unconfirmed_behind(caught.value) is not None
-        assert lane.last_outcome is Outcome.UNCONFIRMED
+        assert lane.last_outcome is CommitOutcome.UNCONFIRMED
 
 
 class _Canceller:
@@ -209,7 +209,7 @@ class _Canceller:
 
 
 async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: LaneBench) -> None:
-    outcomes: list[tuple[Point, Outcome | None]] = []
+    outcomes: list[tuple[Point, CommitOutcome | None]] = []
     for at in range(1, 40):
         canceller = _Canceller(at)
         row = f"row-{at:02}"
@@ -223,7 +223,7 @@ async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: L
             else:
                 break
             assert canceller.entry is not None
-            assert lane.last_outcome is (Outcome.UNCONFIRMED if behind else Outcome.NOT_COMMITTED)
+            assert lane.last_outcome is (CommitOutcome.UNCONFIRMED if behind else CommitOutcome.NOT_COMMITTED)
             outcomes.append((canceller.entry.point, lane.last_outcome))
             if canceller.entry.thread_id is not None:
                 await bench.gone(canceller.entry.thread_id)
@@ -237,9 +237,9 @@ async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: L
             await lane.close()
     else:
         raise AssertionError("no run came through without its cancellation")
-    unconfirmed = {point for point, outcome in outcomes if outcome is Outcome.UNCONFIRMED}
+    unconfirmed = {point for point, outcome in outcomes if outcome is CommitOutcome.UNCONFIRMED}
     assert unconfirmed == {Point.COMMIT, Point.COMMIT_OK}
-    assert {point for point, outcome in outcomes if outcome is Outcome.NOT_COMMITTED} == {
+    assert {point for point, outcome in outcomes if outcome is CommitOutcome.NOT_COMMITTED} == {
         Point.ACCEPTED,
         Point.GREETING,
         Point.LOGIN,

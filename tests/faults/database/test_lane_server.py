@@ -13,7 +13,7 @@ import pytest
 from orbit.mysql.checks.server import Requirements, judge, read_facts
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from orbit.mysql.lane import Outcome
+from orbit.mysql.lane import CommitOutcome
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.sandbox import mysql_server
@@ -216,7 +216,7 @@ async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: Lane
             await lane.run(work, budget_s=BUDGET_S)
         await locker.sql("UNLOCK TABLES")
     assert caught.value.errno == 1205
-    assert lane.last_outcome is Outcome.UNCONFIRMED
+    assert lane.last_outcome is CommitOutcome.UNCONFIRMED
     await bench.gone(caught.value.connection_id)
     assert await bench.ids() == []
 

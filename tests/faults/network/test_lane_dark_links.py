@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
-from orbit.mysql.lane import Lane, Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Lane, Tally
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from tests.support.database.lanes import (
@@ -52,7 +52,7 @@ def _telling(stuck: asyncio.Event, after: int) -> Callable[[Transaction], Awaita
 async def _works_again(lane: Lane, proxy: MySQLProxy) -> None:
     proxy.heal()
     await lane.run(inserting("next"), budget_s=BUDGET_S)
-    assert lane.last_outcome is Outcome.COMMITTED
+    assert lane.last_outcome is CommitOutcome.COMMITTED
 
 
 class _Verdict(Exception):
@@ -165,7 +165,7 @@ async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations
             await time_out(ENDLESS.cleanup_s)
         with pytest.raises(asyncio.CancelledError):
             await settled(task)
-        assert lane.last_outcome is Outcome.NOT_COMMITTED
+        assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
         assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
         await _works_again(lane, proxy)
 

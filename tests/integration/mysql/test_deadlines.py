@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
-from orbit.mysql.lane import Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Tally
 from tests.support.database.lanes import (
     BUDGET_S,
     BUMP,
@@ -129,7 +129,7 @@ async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_co
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await settled(task)
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
     assert lane.tally == Tally(not_committed=1, opened=1)
 
@@ -152,7 +152,7 @@ async def test_a_cancellation_inside_a_statement_drops_the_connection(bench: Lan
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await settled(waiting)
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     gate.open()
     await settled(held)
     await bench.gone(ids[0])

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, StatementFailed, unconfirmed_behind
-from orbit.mysql.lane import Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Tally
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
     BUDGET_S,
@@ -149,7 +149,7 @@ async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(bench: Lane
     with pytest.raises(NotCommitted, match="the connection was lost before COMMIT") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.RECONNECT)
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     assert await bench.ids() == []
 
 
@@ -219,7 +219,7 @@ async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) 
     assert unconfirmed is not None
     assert unconfirmed.errno == {"timeout": 1205, "kill": 2013, "cancel": None}[ending]
     assert (caught.value is unconfirmed) is (ending != "cancel")
-    assert lane.last_outcome is Outcome.UNCONFIRMED
+    assert lane.last_outcome is CommitOutcome.UNCONFIRMED
     assert lane.tally.dropped == 1
 
 

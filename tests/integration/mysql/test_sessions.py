@@ -16,7 +16,7 @@ import uvloop
 
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions
 from orbit.mysql.errors import Kind, NotCommitted, Stage
-from orbit.mysql.lane import Lane, Outcome
+from orbit.mysql.lane import CommitOutcome, Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.runtime.settings import Environment
@@ -46,7 +46,7 @@ async def _refused(lane: Lane) -> NotCommitted:
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert caught.value.stage is Stage.OPENING
     assert caught.value.__context__ is None
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     return caught.value
 
 
@@ -204,7 +204,7 @@ async def test_a_cancellation_while_connecting_leaves_nothing_behind(bench: Lane
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert lane.last_outcome is Outcome.NOT_COMMITTED
+        assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert await bench.ids() == ["a"]
 

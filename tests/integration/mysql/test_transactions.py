@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted, Stage, StatementFailed
-from orbit.mysql.lane import Outcome, Tally
+from orbit.mysql.lane import CommitOutcome, Tally
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
     BUDGET_S,
@@ -43,7 +43,7 @@ async def test_run_commits_and_gives_what_the_work_returned(bench: LaneBench) ->
 
     assert await lane.run(work, budget_s=BUDGET_S) == "value"
     assert await bench.ids() == ["a"]
-    assert lane.last_outcome is Outcome.COMMITTED
+    assert lane.last_outcome is CommitOutcome.COMMITTED
     assert lane.tally == Tally(committed=1, opened=1)
 
 
@@ -58,7 +58,7 @@ async def test_a_verdict_passes_unchanged_after_the_rollback(bench: LaneBench) -
     with pytest.raises(_Verdict) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value is verdict
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
     assert lane.tally == Tally(not_committed=1, opened=1)
 
@@ -102,7 +102,7 @@ async def test_a_duplicate_key_is_one_only_where_it_is_expected(bench: LaneBench
 
     with pytest.raises(DuplicateKey):
         await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=BUDGET_S)
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     with pytest.raises(NotCommitted) as caught:
         await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (1062, Kind.DATA)
@@ -134,7 +134,7 @@ async def test_a_transaction_that_only_reads_may_commit(bench: LaneBench) -> Non
     """aiomysql ignores the flags that end a result set; without them this would look like no transaction."""
     lane = bench.lane()
     assert await lane.run(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
-    assert lane.last_outcome is Outcome.COMMITTED
+    assert lane.last_outcome is CommitOutcome.COMMITTED
 
 
 async def test_read_takes_everything_back(bench: LaneBench) -> None:
@@ -240,7 +240,7 @@ def _inserting_the_canary(*, duplicate_ok: bool) -> Callable[[Transaction], Awai
 async def test_define_runs_one_ddl_statement(bench: LaneBench) -> None:
     lane = bench.lane()
     await lane.define(Statement("CREATE TABLE u (id INT PRIMARY KEY)"), budget_s=BUDGET_S)
-    assert lane.last_outcome is Outcome.COMMITTED
+    assert lane.last_outcome is CommitOutcome.COMMITTED
     assert await bench.sql("SELECT COUNT(*) FROM u") == [(0,)]
 
 
@@ -257,7 +257,7 @@ async def test_ddl_that_the_server_refused_is_not_committed(bench: LaneBench, dd
     with pytest.raises(NotCommitted) as caught:
         await lane.define(Statement(ddl), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (errno, kind)
-    assert lane.last_outcome is Outcome.NOT_COMMITTED
+    assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
 
 
 async def test_statements_together_are_run_in_order_in_one_round_trip(bench: LaneBench) -> None:

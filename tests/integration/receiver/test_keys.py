@@ -97,7 +97,7 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         await search(orbit, "ConnectionError at")
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("receiver.inbox.look.FEW", -1)  # too large to read: first Orbit answers, then the index
+            patch.setattr("receiver.inbox.queries.FEW", -1)  # too large to read: first Orbit answers, then the index
             await search(inbox)
             await named_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)
             await receiver.sql(INDEX)

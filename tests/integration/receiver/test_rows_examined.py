@@ -15,7 +15,7 @@ from orbit.sdk import OrbitClient, ReplaySource
 from receiver.commands.status import collect
 from receiver.commands.tail import Tail
 from receiver.handler.call import Handler
-from receiver.inbox.look import Look
+from receiver.inbox.queries import Queries
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.repair.reprocess.index import Index
@@ -79,14 +79,14 @@ async def test_the_cost_follows_the_work(receiver, variables):
     async def measure(name):
         counts = {}
         await receiver.sql("DELETE FROM receiver_task_views WHERE task_id = %s", TASK)
-        look = Look(lane, **settings.scope)
+        queries = Queries(lane, **settings.scope)
         async with examined(receiver.dsns.admin, counts, "rebuild-view"), Reader(settings.dsn, task_id=TASK) as reader:
             await rebuild(reader, lane, *await reader.scopes())
-        assert (await look.view(TASK))[1:4] == (2, late.event_id, 2)
+        assert (await queries.view(TASK))[1:4] == (2, late.event_id, 2)
         async with examined(receiver.dsns.admin, counts, "status"):
             assert (await collect(settings, None))["stored_last_24_h"] == 2
         async with examined(receiver.dsns.admin, counts, "tail"):
-            assert [one.event_id for one in (await Tail(look).next(1))[0]] == [late.event_id]
+            assert [one.event_id for one in (await Tail(queries).next(1))[0]] == [late.event_id]
         with closing(Index()) as index:
             run = Run(lane, index, settings.scope, name, Handler(nothing))
             await run.read_inbox(await run.begin(), lambda _: None)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from receiver.commands import tail
 from receiver.commands.tail import Tail
 from receiver.inbox.event_sql import INDEX
-from receiver.inbox.look import Look
+from receiver.inbox.queries import Queries
 from tests.support.receiver.bench import NAME
 from tests.support.receiver.commands import Commands
 from tests.support.receiver.process import ReceiverProcess, variables_without_orbit
@@ -19,7 +19,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 if TYPE_CHECKING:
     import pytest
 
-    from receiver.inbox.look import StoredEvent
+    from receiver.inbox.queries import StoredEvent
     from tests.support.receiver.bench import Bench
 
 
@@ -32,7 +32,7 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
 ) -> None:
     monkeypatch.setattr(tail, "PAGE", 4)
     store = receiver.store()
-    source = Tail(Look(receiver.lane(), consumer_name=NAME, queue_id=QUEUE))
+    source = Tail(Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE))
     assert await source.next(2) == ([], False)
     for number in (9, 3, 5):
         await store.apply(an_event(number, version=number, result="large"))
@@ -52,9 +52,9 @@ async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
     await receiver.sql("DROP INDEX by_time ON receiver_inbox")
     await receiver.sql(INDEX)
     await receiver.store().apply(an_event(1))
-    look = Look(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
-    assert await look.newest(5) == [an_id(1)]
-    oldest, newest = await look.times()
+    queries = Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
+    assert await queries.newest(5) == [an_id(1)]
+    oldest, newest = await queries.times()
     assert oldest == newest is not None
     (row,) = await receiver.sql(
         "EXPLAIN FORMAT=TREE SELECT event_id FROM receiver_inbox WHERE consumer_name = 'a' AND queue_id = 'b'"

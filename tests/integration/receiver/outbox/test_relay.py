@@ -16,7 +16,7 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
 from receiver.outbox import claims, relay, rows
-from receiver.outbox.outcome import HELD, Outcome, State
+from receiver.outbox.outcome import HELD, SendResult, State
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
@@ -362,7 +362,7 @@ async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded
     people = rows.Outbox(lane, application.queue_id)
     assert await people.discard(await people.keyed("replaced", "too_late")) == 2
     await application.commit("replaced", payload=1)
-    outcomes = dict.fromkeys(claimed, Outcome(State.SUBMITTED, task_id="1" * 32))
+    outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
     await lane.run(lambda tx: claims.settle(tx, "", outcomes), budget_s=30)
     states = {key: row["state"] for key, row in (await application.rows()).items()}
     assert states == {"replaced": "waiting", "too_late": "submitted"}
@@ -424,7 +424,7 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
     async def round_of_the_relay(transaction):
         first, _ = await claims.due_queues(transaction, application.queue_id)
         claimed = await claims.claim(transaction, first, 10, own=application.queue_id, choose=True)
-        await claims.settle(transaction, "", dict.fromkeys(claimed, Outcome(State.SUBMITTED, task_id="1" * 32)))
+        await claims.settle(transaction, "", dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32)))
 
     async def three_pages():
         pages = people.pages(State.SUBMITTED)

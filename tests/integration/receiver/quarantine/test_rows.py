@@ -11,7 +11,7 @@ from receiver.inbox import view_sql
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import Keeper
-from receiver.quarantine.refusal import Refused
+from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull, State
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.bench import NAME
@@ -33,8 +33,8 @@ def facts(number: int, event: Event | None = None) -> tuple[str, Event, Outcome,
     return an_id(number, kind="d"), event, Outcome.EVENT_CONFLICT, error
 
 
-def conflict(number: int, event: Event | None = None) -> Refused:
-    return Refused.of(*facts(number, event))
+def conflict(number: int, event: Event | None = None) -> Refusal:
+    return Refusal.of(*facts(number, event))
 
 
 async def states(quarantine: Quarantine) -> dict[str, State]:
@@ -75,7 +75,7 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
     await store.apply(first)
     with pytest.raises(VersionConflict) as raised:
         await store.apply(second)
-    await quarantine.keep(Refused.of(an_id(2, kind="d"), second, raised.value.outcome, raised.value))
+    await quarantine.keep(Refusal.of(an_id(2, kind="d"), second, raised.value.outcome, raised.value))
     (entry,) = await quarantine.entries()
     assert (entry.recorded_event_id, entry.recorded_sha256) == (first.event_id, first.sha256)
     # When the other event is gone, this one is stored, and nobody has to mark it.
@@ -130,7 +130,7 @@ async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> No
         '{"key":7}',
     )
     for number, text in enumerate(texts):
-        await quarantine.keep(Refused.of(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong")))
+        await quarantine.keep(Refusal.of(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong")))
     assert {(entry.key, entry.handler) for entry in await quarantine.entries()} == {('a"%_', "pay"), (None, None)}
     assert [len(await quarantine.about(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]
 

@@ -13,7 +13,7 @@ from aiomysql.connection import MySQLResult
 from pymysql.err import InternalError, OperationalError
 
 from orbit.mysql.connection.dial import explain, ssl_context
-from orbit.mysql.connection.driver import Connection, Refused, errno_of
+from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from orbit.mysql.errors import Kind, Stage
 from orbit.mysql.times import LaneTimes
@@ -30,7 +30,7 @@ def _unreachable(cause: Exception) -> OperationalError:
 @pytest.mark.parametrize(
     ("error", "errno", "kind", "reason"),
     [
-        (Refused("the server offers no TLS"), None, Kind.CONFIGURATION, "the server offers no TLS"),
+        (LoginRefused("the server offers no TLS"), None, Kind.CONFIGURATION, "the server offers no TLS"),
         (TimeoutError(), None, Kind.RECONNECT, f"{TRIED}: no answer in time"),
         (_unreachable(TimeoutError()), 2003, Kind.RECONNECT, f"{TRIED}: no answer in time"),
         (

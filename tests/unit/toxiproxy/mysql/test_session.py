@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from toxiproxy.common.errors import ProtocolViolation
 from toxiproxy.mysql.packets import Packet, encode
-from toxiproxy.mysql.session import Command, Greeted, LoggedIn, MySQLSession, Phase, Refused, Reply, Unsolicited
+from toxiproxy.mysql.session import Command, Greeted, LoggedIn, LoginFailed, MySQLSession, Phase, Reply, Unsolicited
 from toxiproxy.mysql.transactions import TransactionTrace
 
 COMPRESS, LOCAL_FILES, PROTOCOL_41, SSL = 0x20, 0x80, 0x200, 0x800
@@ -97,7 +97,7 @@ def test_a_server_may_answer_the_connect_with_an_error() -> None:
 def test_a_client_that_asks_for_what_was_not_offered_is_refused(capabilities: int, wanted: str) -> None:
     session = MySQLSession()
     session.from_server(packet(greeting(0xFFFFFFFF)))
-    assert session.from_client(response(capabilities)) == Refused(wanted)
+    assert session.from_client(response(capabilities)) == LoginFailed(wanted)
 
 
 def test_every_packet_of_a_full_authentication_passes() -> None:

@@ -30,8 +30,8 @@ from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.event_sql import OLDER, STORED
 from receiver.inbox.health import Health
-from receiver.inbox.look import Look, Tables
 from receiver.inbox.outcome import Outcome
+from receiver.inbox.queries import Queries, Tables
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
 from receiver.observe.page.facts import EVENTS
@@ -39,7 +39,7 @@ from receiver.observe.page.views import page as serve
 from receiver.observe.tally import PERIOD_S, Tally
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
-from receiver.quarantine.refusal import Refused
+from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.loss import LossCheck
 from receiver.restore.watch import LossWatch
@@ -119,7 +119,7 @@ class Scene:
         """Put an event into the quarantine for which the handler has failed."""
         event = an_event(event_id=likely_id(number), task_id=likely_id(number + 100))
         text = msgspec.json.encode(msgspec.json.decode(event.text) | {"key": key, "handler": "pay"}, order="sorted")
-        refused = Refused.of(likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail))
+        refused = Refusal.of(likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail))
         async with Lane(self.settings.dsn) as lane:
             await Quarantine(lane, **self.settings.scope).keep(refused)
 
@@ -206,7 +206,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
     scene.busy(50_000, 3, refused=12)
     await scene.refuse(99, f"ValueError: {BAD}", key="<b>key</b>")
     quarantine = Quarantine(receiver.lane(), consumer_name=NAME, queue_id=api.queue_id)
-    wrong = Refused(
+    wrong = Refusal(
         delivery_id=likely_id(98),
         reason=Outcome.EVENT_CONFLICT,
         detail=BAD,
@@ -424,12 +424,12 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(scene: S
 async def test_a_period_that_was_counted_early_is_counted_again(
     scene: Scene, receiver: Bench, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
-    visits, tables = [first, "11:00:00"], Look.tables
+    visits, tables = [first, "11:00:00"], Queries.tables
 
-    async def at_next_visit(look: Look) -> Tables:
-        return (await tables(look))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
+    async def at_next_visit(queries: Queries) -> Tables:
+        return (await tables(queries))._replace(now=datetime.fromisoformat(f"2020-01-01 {visits.pop(0)}"))
 
-    monkeypatch.setattr(Look, "tables", at_next_visit)
+    monkeypatch.setattr(Queries, "tables", at_next_visit)
     for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
         monkeypatch.setattr(f"receiver.observe.page.facts.{name}", 0)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:

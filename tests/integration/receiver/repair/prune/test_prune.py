@@ -13,7 +13,7 @@ import pytest
 from orbit.mysql.errors import NotCommitted
 from receiver.inbox import event_sql
 from receiver.inbox.outcome import Applied, EventConflict
-from receiver.quarantine.refusal import Refused
+from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.retry import retry
 from receiver.quarantine.rows import Quarantine
 from receiver.repair import RepairRefused
@@ -149,7 +149,7 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
     store, quarantine = receiver.store(), Quarantine(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
     for number, event in enumerate((stored, waiting, discarded), 1):
         conflict = EventConflict(event.event_id, "0" * 64, event.sha256)
-        await quarantine.keep(Refused.of(an_id(number, kind="d"), event, conflict.outcome, conflict))
+        await quarantine.keep(Refusal.of(an_id(number, kind="d"), event, conflict.outcome, conflict))
     for event in (stored, recorded, discarded):
         await store.apply(event)
     await quarantine.discard(an_id(3, kind="d"))

@@ -88,7 +88,7 @@ class Tables(NamedTuple):
         return self.indexed or self.sizes["receiver_inbox"].rows <= FEW
 
 
-class Look:
+class Queries:
     """Reads the tables of one consumer and queue. All methods raise NotCommitted, and are safe to cancel."""
 
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_S) -> None:

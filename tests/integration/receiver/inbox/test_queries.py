@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from receiver.inbox.look import Look
+from receiver.inbox.queries import Queries
 from tests.support.receiver.bench import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
@@ -18,7 +18,7 @@ async def test_events_are_listed_also_if_a_number_is_too_large_for_mysql(receive
     store = receiver.store()
     await store.apply(an_event(1, task_id=an_id(1, kind="c"), result=msgspec.Raw(b"[1e400]")))
     await store.apply(an_event(2, task_id=an_id(2, kind="c"), result={"text": "hidden"}))
-    look = Look(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
-    events = await look.events([an_id(1), an_id(2)])
+    queries = Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
+    events = await queries.events([an_id(1), an_id(2)])
     assert [an_id(number) in str(one.event) for number, one in enumerate(events, 1)] == [True, True]
     assert "hidden" not in str(events[1].event)

@@ -19,7 +19,7 @@ from orbit.terminal.lines import word
 from receiver.commands.errors import sentence
 from receiver.commands.run import say
 from receiver.handler.call import VARIABLE
-from receiver.inbox.look import CALL_S, Look
+from receiver.inbox.queries import CALL_S, Queries
 from receiver.quarantine.rows import Quarantine, State
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.settings import WRONG, load_consume
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 
     from orbit.terminal.lines import Members
-    from receiver.inbox.look import StoredEvent
+    from receiver.inbox.queries import StoredEvent
     from receiver.quarantine.rows import Entry
     from receiver.settings import Settings
 
@@ -52,10 +52,10 @@ T = TypeVar("T")
 
 
 @asynccontextmanager
-async def looking(settings: Settings) -> AsyncIterator[tuple[Look, Quarantine]]:
+async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quarantine]]:
     """Open the tables of the configured receiver."""
-    async with Lane(settings.dsn, name="receiver-look") as lane:
-        yield Look(lane, **settings.scope, budget_s=CALL_S), Quarantine(lane, **settings.scope)
+    async with Lane(settings.dsn, name="receiver-queries") as lane:
+        yield Queries(lane, **settings.scope, budget_s=CALL_S), Quarantine(lane, **settings.scope)
 
 
 async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: str) -> T | None:
