@@ -63,7 +63,10 @@ class Receiver:
     `committed` has the wall clock time of each commit, by task.
     """
 
-    def __init__(self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str]) -> None:
+    def __init__(
+        self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str], command: str
+    ) -> None:
+        self._command = command
         self._environ = environ
         self._orbit = orbit
         self._producer = producer
@@ -77,7 +80,7 @@ class Receiver:
         with log_path.open("wb") as log:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
-                [sys.executable, "-c", START, "consume"],
+                [sys.executable, "-c", START, self._command],
                 environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self.subscription_id},
                 folder=ROOT,
                 stderr=log,
@@ -186,13 +189,15 @@ class Receiver:
 
 
 @contextmanager
-def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settings: str) -> Iterator[Receiver]:
-    """Run `receiver init --subscribe`, and so many `receiver consume` until the context ends. `producer` is Orbit's."""
+def running_receiver(
+    orbit: Orbit, producer: Agent, processes: int = 1, command: str = "consume", **settings: str
+) -> Iterator[Receiver]:
+    """Run `receiver init --subscribe`, and so many `receiver COMMAND` until the context ends. `producer` is Orbit's."""
     environ = orbit.environ | settings
-    command = [sys.executable, "-c", START, "init", "--subscribe"]
-    said = subprocess.run(command, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    init = [sys.executable, "-c", START, "init", "--subscribe"]
+    said = subprocess.run(init, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     (subscription_id,) = set(re.findall("[0-9a-f]{32}", said))
-    receiver = Receiver(orbit, producer, subscription_id, environ)
+    receiver = Receiver(orbit, producer, subscription_id, environ, command)
     with ExitStack() as stack:
         stack.callback(receiver.end)
         for _ in range(processes):

@@ -1,7 +1,8 @@
 """From the COMMIT of an order to the result in the order's row: Orbit with outbox and receiver, and procrastinate.
 
 procrastinate defers its job in the order's transaction, and its task writes the row. Each side has its own processes
-for the application and the worker. Orbit also has a node and `receiver consume`.
+for the application and the worker. Orbit also has a node and `receiver consume`, or a node and `receiver work`, which
+replaces its worker.
 """
 
 from __future__ import annotations
@@ -34,7 +35,6 @@ def measure(run: Run) -> None:
         orbit.sql(f"CREATE TABLE {table} (order_key VARCHAR(32) PRIMARY KEY, paid BOOL NOT NULL)")
         shop = stack.enter_context(orbit.agent("shop", str(AT_A_TIME)))
         other_shop = stack.enter_context(other.agent("procrastinate_shop", str(AT_A_TIME)))
-        stack.enter_context(orbit.agent("worker", str(AT_A_TIME)))
         stack.enter_context(other.agent("procrastinate_worker", str(AT_A_TIME)))
 
         def compare(case: str, how: Callable[[System, Agent], Sample]) -> None:
@@ -42,13 +42,20 @@ def measure(run: Run) -> None:
                 case, Side("Orbit", partial(how, orbit, shop)), Side("procrastinate", partial(how, other, other_shop))
             )
 
-        _rush(100, other, other_shop)  # opens connections
-        with running_receiver(orbit, shop, RECEIVER_HANDLER="bench.agents.on_result:pay"):
+        def compare_all(suffix: str) -> None:
             _rush(100, orbit, shop)
-            compare(f"{AT_A_TIME} at a time", partial(_rush, orders))
-            compare("idle, 50 ms between orders", partial(_trickle, max(2, orders // 100), 0.05))
-            compare("idle, 3 s between orders", partial(_trickle, max(1, orders // 1000), 3))
-        with running_receiver(orbit, shop, RECEIVER_NAME="batched", RECEIVER_HANDLER="bench.agents.on_result:payments"):
+            compare(f"{AT_A_TIME} at a time{suffix}", partial(_rush, orders))
+            compare(f"idle, 50 ms between orders{suffix}", partial(_trickle, max(2, orders // 100), 0.05))
+            compare(f"idle, 3 s between orders{suffix}", partial(_trickle, max(1, orders // 1000), 3))
+
+        receiver = partial(running_receiver, orbit, shop)
+        _rush(100, other, other_shop)  # opens connections
+        with receiver(1, "work", RECEIVER_NAME="app", RECEIVER_HANDLER="bench.agents.app:app"):
+            compare_all(", receiver work")
+        stack.enter_context(orbit.agent("worker", str(AT_A_TIME)))
+        with receiver(RECEIVER_HANDLER="bench.agents.on_result:pay"):
+            compare_all("")
+        with receiver(RECEIVER_NAME="batched", RECEIVER_HANDLER="bench.agents.on_result:payments"):
             _rush(100, orbit, shop)
             compare(f"{AT_A_TIME} at a time, batch handler", partial(_rush, orders))
 

@@ -105,7 +105,6 @@ async def consume(
         LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
         Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probing,
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as keeping,
-        lanes.separate("commits") as waiting,
         AsyncExitStack() as stack,
     ):
         probe = Probe(probing, **admission.for_store)
@@ -170,7 +169,7 @@ async def consume(
                 outages = _pause_in_outages(queue.health, consumer, store, probe)
                 mistakes = record(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
-                commits = CommitWatch(waiting, allowance, relay.activity).run()
+                commits = CommitWatch(lanes, allowance, relay.activity).run()
                 watches = [outages, early.run(), mistakes, relay.run(), commits, raising, allowance.close_spare()]
                 await _run(consumer, relay, watches, shutdown)
         finally:

@@ -5,7 +5,7 @@
 
 request, statement    the row of a task, and the INSERT that the application runs
 relay                 submits the committed rows; it runs in every receiver
-outcome, activity     what becomes of a row after a try, and when the relay looks for new ones
+outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
 claims, rows          the SQL of the relay, and that of commands and pages
 """

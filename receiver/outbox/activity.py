@@ -1,4 +1,8 @@
-"""When a relay polls for new rows: when a COMMIT is announced, and otherwise often after activity, and then less."""
+"""When a relay polls for new rows: after a COMMIT if the server announces those, and otherwise by the clock.
+
+By the clock, each pause is a quarter of the time since a row was last found, or written in this process. Announcements
+are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +17,10 @@ if TYPE_CHECKING:
 
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
+GAP_S: Final = 0.025
+"""An announcement shortens a pause to this at most, so that a server that is busy with other work makes no relay spin."""
 ANNOUNCED_S: Final = 3.0
-"""The longest pause while commits are announced. Rows also become due without one, when their claim ends."""
+"""The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
 _listeners: Final[set[Callable[[], object]]] = set()
 
@@ -27,28 +33,37 @@ def note_write() -> None:
 
 
 class Activity:
-    """The pauses of one relay. Each is a quarter of the time since a row was last found, or written in this process."""
+    """The pauses of one relay."""
 
     def __init__(self) -> None:
-        self._at = 0.0
-        self._longest_s = LONGEST_S
-        self._woken, self._committed = asyncio.Event(), asyncio.Event()
+        self._active_at = 0.0
+        self._changed = asyncio.Event()
+        self._announcement: asyncio.Future[None] | None = None
+        self._announcing = False
+        self._by_clock = False
+        """Whether the last pause has ended without an announcement."""
+        self._missed = False
+        """Whether the last rows were found without an announcement."""
 
     def note(self) -> None:
         """Make the pauses short again, also the current one."""
-        self._at = time.monotonic()
-        self._woken.set()
+        self._active_at = time.monotonic()
+        self._changed.set()
 
-    def announce(self) -> None:
-        """End the pause, because something was committed. Further commits are likely to be announced too."""
-        self._longest_s = ANNOUNCED_S
-        self._committed.set()
-        self._woken.set()
+    def found(self) -> None:
+        """Learn that a poll has found due rows."""
+        self._missed = self._by_clock
+
+    async def announce(self) -> None:
+        """Ask for a poll, because something was committed, and return when it begins. Safe to cancel."""
+        self._announcing, self._announcement = True, asyncio.get_running_loop().create_future()
+        self._changed.set()
+        await asyncio.shield(self._announcement)
 
     def doubt(self) -> None:
         """Expect no more announcements."""
-        self._longest_s = LONGEST_S
-        self._woken.set()
+        self._announcing = False
+        self._changed.set()
 
     @contextmanager
     def listening(self) -> Iterator[None]:
@@ -61,14 +76,21 @@ class Activity:
             _listeners.discard(listener)
 
     async def pause(self) -> None:
-        """Wait until the next poll. What has happened during the last poll ends the pause too. Safe to cancel."""
-        await _until(self._woken, min(self._longest_s, (time.monotonic() - self._at) / 4) - SHORTEST_S)
-        await _until(self._committed, SHORTEST_S)
-        self._woken.clear()
-        self._committed.clear()
+        """Wait until the next poll. Safe to cancel."""
+        begun = time.monotonic()
+        with suppress(TimeoutError):
+            while (left_s := begun + self._pause_s(begun) - time.monotonic()) > 0:
+                self._changed.clear()
+                async with asyncio.timeout(left_s):
+                    await self._changed.wait()
+        announcement, self._announcement = self._announcement, None
+        self._by_clock = announcement is None
+        if announcement is not None:
+            announcement.set_result(None)
 
-
-async def _until(event: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()
+    def _pause_s(self, begun: float) -> float:
+        by_clock_s = max(SHORTEST_S, min(LONGEST_S, (begun - self._active_at) / 4))
+        if self._announcement is None:
+            return ANNOUNCED_S if self._announcing and not self._missed else by_clock_s
+        # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
+        return min(by_clock_s, GAP_S) if self._active_at or self._by_clock else by_clock_s

@@ -1,13 +1,14 @@
 """Learn of each COMMIT on the server at once, so that an idle relay need not poll for it.
 
 WAIT_FOR_EXECUTED_GTID_SET returns when a transaction with a given number is committed, and a server numbers its own
-transactions one by one. This is only a hint: it says nothing about the outbox, and in a replication group or behind a
-proxy the number may never come. So the relay polls as before until a wait has seen its number, and again after any doubt.
+transactions one by one. This is only a hint: it says nothing about the outbox, and behind a proxy the number may never
+come. So the relay polls by the clock until a wait has seen its number, and again after any doubt.
 """
 
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.errors import NotCommitted
@@ -19,23 +20,26 @@ if TYPE_CHECKING:
 
     from orbit.mysql.allowance import Allowance
     from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from receiver.outbox.activity import Activity
 
 WAIT_S: Final = 2
-"""One wait. The server goes on with it after a receiver has stopped, so it is short."""
-GAP_S: Final = 0.025
-"""The least time between two announcements, so that a server that is busy with other work makes no relay spin."""
+"""The length of one wait. The server goes on with it after a receiver has stopped, so it is short."""
 AGAIN_S: Final = 30.0
-"""So long the relay only polls after a wait has failed."""
+"""After a wait has failed, the relay polls by the clock for so long."""
 CONNECTIONS: Final = 9
-"""The wait keeps one connection busy, and storing can use eight."""
+"""Storing can use eight connections, and the wait keeps one more busy."""
 CALL_S: Final = 5.0
 
-_POSITION: Final = "@@server_uuid, @@GLOBAL.gtid_executed"
-_READ: Final = sql(f"SELECT @@GLOBAL.gtid_mode, {_POSITION}")
+_SETTINGS: Final = sql(
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('gtid_mode', 'log_bin', 'group_replication_group_name')"
+)
+_POSITION: Final = "@@GLOBAL.gtid_mode, @@server_uuid, @@GLOBAL.gtid_executed"
+_READ: Final = sql(f"SELECT {_POSITION}")
 _WAIT: Final = sql(f"SELECT WAIT_FOR_EXECUTED_GTID_SET($next, {WAIT_S}), {_POSITION}")
 _NOT_SLOW: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_S}")
+_CROWDED: Final = "the server has had no connection left"
 
 _log: Final = get_logger(__name__)
 
@@ -43,6 +47,7 @@ _log: Final = get_logger(__name__)
 class Position(NamedTuple):
     """What a server has committed. `executed` is a set of GTIDs, such as `uuid:1-41,other:1-7`."""
 
+    gtid_mode: str
     server: str
     executed: str
 
@@ -58,29 +63,26 @@ class Position(NamedTuple):
 
     def follows(self, before: Position) -> bool:
         """Whether the same server has committed the transaction that `before` has predicted."""
-        return self.server == before.server and self.number > before.number
+        return (self.gtid_mode, self.server) == (before.gtid_mode, before.server) and self.number > before.number
 
 
-async def obstacle(lane: Lane, allowance: Allowance) -> str | None:
-    """Return why a relay could not wait for commits on this server, or None. Safe to cancel."""
+async def obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
+    """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
     if allowance.most < CONNECTIONS:
         return f"RECEIVER_MAX_CONNECTIONS is below {CONNECTIONS}"
     if allowance.crowded:
-        return "the server has had no connection left"
-    try:
-        mode, *position = (await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0]
-    except NotCommitted as error:
-        return str(error) if error.kind.passes else "the server has no GTIDs"
-    if mode not in {"ON", "ON_PERMISSIVE"}:
-        return f"gtid_mode is {mode}"
-    return "the server numbers no transactions itself, as in a group" if Position(*position).number == 1 else None
+        return _CROWDED
+    settings = dict(await lane.read(lambda tx: tx.fetch(_SETTINGS), budget_s=CALL_S))
+    if settings.get("gtid_mode") not in {"ON", "ON_PERMISSIVE"} or settings.get("log_bin") != "ON":
+        return "the server does not have both gtid_mode=ON and a binary log"
+    return "the server is in a replication group" if settings.get("group_replication_group_name") else None
 
 
 class CommitWatch:
-    """Tells `activity` of commits. `lane` must only read, and is used for nothing else."""
+    """Announces the server's commits to `activity`. It waits on a connection of its own, beside those of `lanes`."""
 
-    def __init__(self, lane: Lane, allowance: Allowance, activity: Activity) -> None:
-        self._lane = lane
+    def __init__(self, lanes: LanePool, allowance: Allowance, activity: Activity) -> None:
+        self._lanes = lanes
         self._allowance = allowance
         self._activity = activity
         self._session = 0
@@ -90,29 +92,28 @@ class CommitWatch:
         said = None
         while True:
             try:
-                reason = await obstacle(self._lane, self._allowance) or await self._follow()
+                reason = await obstacle(self._lanes, self._allowance) or await self._follow()
             except NotCommitted as error:
                 reason = str(error)
             self._activity.doubt()
-            await self._lane.hang_up()
             if reason != said:
                 _log.info("relay polls", reason=(said := reason))
             await asyncio.sleep(AGAIN_S)
 
     async def _follow(self) -> str:
         """Announce commits for as long as they have the predicted numbers. Return why that has ended."""
-        before = Position(*(await self._lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0][1:])
-        while not self._allowance.crowded:
-            now = await self._lane.read(lambda tx: self._wait(tx, before), budget_s=CALL_S)  # noqa: B023
-            if now.follows(before):
-                self._activity.announce()
-                await asyncio.sleep(GAP_S)
-            elif now != before:
-                return "a transaction had another number than expected"
-            before = now
-        return "the server has had no connection left"
+        async with self._lanes.separate("commits") as lane:
+            before = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
+            while not self._allowance.crowded:
+                now = await lane.read(partial(self._wait, before), budget_s=CALL_S)
+                if now.follows(before):
+                    await self._activity.announce()
+                elif now != before:
+                    return "the server has numbered a transaction differently than expected"
+                before = now
+        return _CROWDED
 
-    async def _wait(self, transaction: Transaction, before: Position) -> Position:
+    async def _wait(self, before: Position, transaction: Transaction) -> Position:
         if self._session != transaction.connection_id:
             await transaction.execute(_NOT_SLOW)  # or every idle wait could be in the server's slow query log
             self._session = transaction.connection_id

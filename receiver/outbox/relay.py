@@ -115,11 +115,12 @@ class Relay:
 
     async def _claim(self) -> bool:
         """Begin to send a batch, if any rows are due. Return whether they were."""
-        look = partial(claims.due_queues, queue_id=self._queue_id)
-        queues = await if_migrated(self._lanes.read(look, budget_s=CALL_S))
+        poll = partial(claims.due_queues, queue_id=self._queue_id)
+        queues = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
         if queues is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
         for queue_id in queues or ():
+            self.activity.found()
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
             claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose)
