@@ -174,7 +174,10 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
 
 
 def _late(signals: int) -> int:
-    """End the process although something still runs. Deliveries that are not acknowledged come again."""
+    """Log that the process ends before its drain is complete, and return the exit code.
+
+    Deliveries that are not acknowledged come again.
+    """
     _log.warning("stopped before the drain was complete", signals=signals)
     return 0 if signals == 1 else FAILURE
 

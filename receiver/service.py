@@ -30,9 +30,10 @@ if TYPE_CHECKING:
 class Receiver:
     """Stores the results of one subscription while its `async with` block lasts.
 
-    Entering checks Orbit and the database, and raises what is wrong. Leaving finishes the running transactions within
-    10 s. In between, outages are waited out. An error that ends the receiver, such as a revoked credential, does not
-    cancel the block: it is logged, `problems` reports it, and `wait` raises it, or else the end of the block.
+    Entering checks Orbit and the database, and raises an error if something is wrong. Leaving finishes the running
+    transactions within 10 s. In between, outages are waited out. An error that ends the receiver, such as a revoked
+    credential, does not cancel the block. The error is logged, `problems` reports it, and `wait` raises it. If `wait`
+    has not raised it, leaving the block does.
     """
 
     def __init__(
@@ -70,11 +71,14 @@ class Receiver:
 
     @property
     def running(self) -> bool:
-        """Whether it has started and not ended. This stays true during outages, so it suits a liveness probe."""
+        """Whether the receiver has started and not ended. This stays true in outages, so it suits a liveness probe."""
         return self._monitor is not None and self._task is not None and not self._task.done()
 
     async def problems(self) -> dict[str, str]:
-        """Return why results cannot be stored now, by the names of `/readyz`. Empty if all is well. Safe to cancel."""
+        """Return why results cannot be stored now, keyed by the checks of `/readyz`. Empty if all is well.
+
+        Safe to cancel.
+        """
         if self._monitor is not None and self.running:
             return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
         task = self._task
@@ -114,7 +118,7 @@ class Receiver:
         self._shutdown.drain.set()
         await _own(self._task)
         error = None if self._task.cancelled() else self._task.exception()
-        # The block's own exception goes first. Ours is in the log.
+        # An exception of the block takes precedence. The receiver's error has been logged.
         if error is not None and self._unseen and kind is None:
             raise error
 
@@ -134,7 +138,7 @@ class Receiver:
 
 
 async def _own(task: asyncio.Task[None], *others: asyncio.Future[Any]) -> None:
-    """Wait for the task or one of the others. If this is cancelled, the task ends first."""
+    """Wait until `task` or one of `others` is done. If this is cancelled, cancel `task` and wait for its end."""
     try:
         await asyncio.wait([task, *others], return_when=asyncio.FIRST_COMPLETED)
     except asyncio.CancelledError:

@@ -36,7 +36,7 @@ DEFAULT_NAME: Final = "task-result-view"
 UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4
-"""So many transactions run at once, if there are enough connections."""
+"""How many transactions run at once, if there are enough connections."""
 _CONNECTIONS: Final = range(2, 1001)
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
@@ -56,7 +56,7 @@ class Settings:
 
     @property
     def scope(self) -> dict[str, str]:
-        """The part of the tables that belongs to this receiver."""
+        """The column values that select this receiver's rows in the tables."""
         return {"consumer_name": self.consumer_name, "queue_id": self.credentials.queue_id}
 
 
@@ -72,21 +72,27 @@ class ConsumeSettings(Settings):
     auto_replay: bool | None = None
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
-    """For all connections of a running receiver: its events, its page and its replays."""
+    """The limit on connections that a running receiver's events, page and replays share."""
 
     @property
     def transactions(self) -> int:
-        """How many run at once. Each also needs a connection that reads, or the two would keep replacing each other."""
+        """How many transactions run at once: `TRANSACTIONS`, but at most half of the allowed connections.
+
+        Each also needs a connection for reading. With fewer, readers and writers would keep closing each other's.
+        """
         return min(TRANSACTIONS, self.allowance.most // 2)
 
     @property
     def for_store(self) -> dict[str, Any]:
-        """The arguments of every store. All of them call the handler, because each can be the one that commits."""
+        """The arguments of every Store. Each gets the handler, because any of them may commit an event."""
         return {**self.scope, "on_result": None if self.handler is None else Handler(self.handler, self.mistakes)}
 
     @property
     def repairs(self) -> bool:
-        """Whether lost events are replayed unasked. A handler's tables may not have lost them."""
+        """Whether the receiver replays lost events by itself.
+
+        With a handler, the default is no: the handler's tables may still have the rows, which a replay would double.
+        """
         return self.handler is None if self.auto_replay is None else self.auto_replay
 
 
@@ -131,7 +137,7 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
 
 
 def load_mistakes(variables: Mapping[str, str]) -> Mistakes:
-    """Return where the mistakes of a handler are reported."""
+    """Return a new collector of the handler's mistakes, configured by RECEIVER_ACCEPT_OUTSIDE_WRITES."""
     return Mistakes(accept_outside_writes=bool(_switch(variables, ACCEPT_VARIABLE)))
 
 
@@ -180,7 +186,7 @@ def from_arguments(
 
 
 def check_handler(handler: OnResult) -> OnResult:
-    """Return a handler that was given as an argument. Raises InvalidConfiguration if it is none."""
+    """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be a handler."""
     if problem := unsuitable(handler):
         raise InvalidConfiguration(f"handler: {problem}")
     if isinstance(handler, Router):
@@ -240,7 +246,10 @@ def _handler(variables: Mapping[str, str]) -> OnResult | None:
 
 
 def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
-    """A name only counts if it leads to the handler: functions that share a decorator can share their own name."""
+    """Return the handler's `module:name`, UNNAMED if no name resolves to it, or an empty string without a handler.
+
+    `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
+    """
     own = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix("__main__")
     names = (name for name in (Environment(variables).optional(VARIABLE), own) if name and is_named(handler, name))
     return "" if handler is None else next(names, UNNAMED)

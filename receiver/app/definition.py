@@ -55,7 +55,7 @@ _OF_SCHEDULE: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap",
 
 
 class TaskOptions(Options, total=False):
-    """The options of `submit`, and those of `OrbitClient.schedule`. `payload` is that of the schedule's tasks."""
+    """The options of `submit` and of `OrbitClient.schedule`. `payload` is the payload of each scheduled task."""
 
     cron: str | None
     every_s: float | timedelta | None
@@ -162,7 +162,7 @@ class Task(Generic[T, R, F]):
 
 
 class _Decorator(Protocol):
-    """For type checkers: the result of an async function is what it returns when it is awaited."""
+    """The type of `App.task`'s decorator. Its overloads give an async task the type of its awaited result."""
 
     @overload
     def __call__(
@@ -181,7 +181,7 @@ class _Decorator(Protocol):
 class App(Router, WorkerRunner):
     """An application's tasks. It is the Router of their results and the WorkerRunner of their functions.
 
-    So it stands wherever one of these does, and `receiver work` runs both sides in one process.
+    So an App can be passed wherever a Router or a WorkerRunner is expected. `receiver work` runs both in one process.
     """
 
     def __init__(self, *, concurrency: int = 4) -> None:
@@ -237,7 +237,7 @@ class App(Router, WorkerRunner):
         return await super().run(client)
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
-        """Write a task in the transaction that is open. Only Django knows which one that is."""
+        """Write a task in the open transaction. Only Django's App can find it, so this method raises TypeError."""
         raise TypeError(
             f"{name}: submit() is for Django, with `from receiver.django import app`;"
             " otherwise call session.execute(task.statement(payload, key=key)) in your transaction"
@@ -245,7 +245,7 @@ class App(Router, WorkerRunner):
 
 
 def _taking_payload(function: Any) -> Callable[..., Any]:
-    """A worker always passes a payload, but a task such as a nightly one needs none."""
+    """Wrap a function without parameters so that it accepts the payload, which a worker always passes."""
     if not callable(function) or inspect.signature(function).parameters:
         return typing.cast("Callable[..., Any]", function)
 
@@ -259,7 +259,7 @@ def _taking_payload(function: Any) -> Callable[..., Any]:
 
 
 def _hint(function: Callable[..., Any], name: str, default: object) -> object:
-    """Return the type in one annotation. The others may name what is only imported for type checkers."""
+    """Resolve only the annotation `name`, because the others may use names that are imported for type checkers only."""
     inner = inspect.unwrap(called(function))
     if name not in (annotations := inspect.get_annotations(inner)):
         return default

@@ -32,8 +32,8 @@ _log: Final = get_logger(__name__)
 async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
     """Check the permissions, and return the settings with their subscription. Safe to cancel and to repeat.
 
-    A subscription is only created if the queue has none. Beside another one, a mistyped RECEIVER_NAME would get every
-    result a second time. Raises OrbitError, and InvalidConfiguration.
+    A subscription is only created if the queue has none. Otherwise, a mistyped RECEIVER_NAME would create a second one,
+    and every result would be handled twice. Raises OrbitError, and InvalidConfiguration.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
         granted = await _granted(client)
@@ -57,9 +57,9 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
 
 
 async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
-    """Declare the app's schedules, and warn of those that have left its code. Safe to cancel and to repeat.
+    """Declare the app's schedules, and warn of those that its code no longer has. Safe to cancel and to repeat.
 
-    None is deleted, because an older or newer version of the app may be running too. Raises OrbitError.
+    No schedule is deleted, because an older or newer version of the app may be running too. Raises OrbitError.
     """
     wanted = {task.name: task.schedule for task in app.tasks if task.schedule}
     async with OrbitClient(settings.url, settings.credentials) as client:
@@ -92,6 +92,9 @@ async def _warn_of_others(client: OrbitClient, declared: set[str]) -> None:
 
 
 async def _granted(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
-    """An older node does not tell. It then refuses the first call that lacks a permission."""
+    """Return the credential's permissions, or `if_unknown` if the node is too old to report them.
+
+    By default, all permissions are then assumed: the node will refuse the first request that lacks one.
+    """
     found = await unless_older(client.get_permissions())
     return if_unknown if found is None else frozenset(found.permissions)

@@ -12,7 +12,7 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        """Outside of handlers and tests, this changes nothing."""
+        """Install the hooks for handlers and tests, and the check that refuses `outbox.task` inside `atomic`."""
         from receiver.django.lending import install  # noqa: PLC0415 - it needs the settings
         from receiver.django.outbox import refuse_statements_in_atomic  # noqa: PLC0415
         from receiver.django.tables import create_test_tables, empty_test_outbox  # noqa: PLC0415

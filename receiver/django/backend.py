@@ -32,7 +32,7 @@ _DEFAULTS: Final = {"timeout_s": timedelta(days=30), "attempt_timeout_s": timede
 _OPTIONS: Final = frozenset({*_DEFAULTS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"})
 _LABEL_LENGTH: Final = 128
 _TRACEBACK_HALF: Final = 10_000
-"""So many characters are kept of each end of a long traceback, so that it fits into a result."""
+"""How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
@@ -97,13 +97,13 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
 
 
 def _step(priority: int) -> int:
-    """Return Orbit's priority, 0 to 9. Only Django's default becomes 4, so that even 1 and -1 make a difference."""
+    """Map Django's priority (-100 to 100) to Orbit's (0 to 9). Only 0 becomes 4, so even 1 and -1 have an effect."""
     return 4 + (priority // 25 if priority <= 0 else (priority + 19) // 20)
 
 
 @app.task(HANDLER)
 def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
-    """Make one attempt. A receiver of a signal cannot change its outcome: Django logs that receiver's exception."""
+    """Run one attempt of a Django task. An exception in a signal receiver is logged, and does not fail the task."""
     now = timezone.now()
     ended = Ended(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
@@ -123,7 +123,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
         raise
     except BaseException as error:
         _note_error(ended, error)
-        task_finished.send_robust(type(backend), task_result=finished(result, ended))  # here, for Django's traceback
+        task_finished.send_robust(type(backend), task_result=finished(result, ended))  # so Django logs the traceback
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, ended) from error
         raise sdk.WorkerFailure("TASK_RAISED", backend.options.get("idempotent", False), ended) from error
@@ -132,7 +132,10 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
 
 
 def _require_storable(ended: Ended) -> None:
-    """In Django, a return value that cannot be stored fails its task. The runner would ask for a review instead."""
+    """Raise ValueError if the return value cannot be stored.
+
+    The task then fails, as Django's users expect. Without this check, Orbit's runner would ask for a review.
+    """
     limits = sdk.Limits()
     try:
         text_of(ended, limits)

@@ -45,12 +45,13 @@ def receiver_name() -> str:
 
 
 def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]:
-    """For a command: set Django up if its settings have the app, and return what `from_running_django` returns.
+    """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
 
-    A command that `stores` results is refused if the handler seems to be forgotten, because they would leave no rows.
+    If the command `stores` results and the handler seems to be forgotten, raise SettingsError, because the results
+    would be stored without the user's rows.
     """
     if variables.get(MODULE_VARIABLE) and not is_running():
-        # The handler first, as without the app: its module may prepare the environment, and set Django up itself.
+        # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
         with suppress(SettingsError):
             load_handler(variables.get(VARIABLE, ""))
         if (folder := str(Path.cwd())) not in sys.path:
@@ -81,10 +82,11 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
 def from_running_django(
     variables: Mapping[str, str], dsn: object = None, *, needs_handler: bool = False
 ) -> dict[str, str]:
-    """Return the variables that are not set, and for which Django has settings. Raises SettingsError and InvalidDSN.
+    """Return values from Django's settings for the variables that are not set. Raises SettingsError and InvalidDSN.
 
-    `dsn` is that of a caller who does not use the variable. If the caller `needs_handler`, an empty name is refused,
-    because it usually comes from a variable that was forgotten, and the default is the project's App if that has tasks.
+    `dsn` is a DSN that the caller got as an argument instead of from ORBIT_RECEIVER_DSN. With `needs_handler`, an empty
+    RECEIVER_HANDLER setting is refused, because it usually comes from a forgotten environment variable. Without that
+    setting, the handler is then the project's App, if the App has tasks.
     """
     if not is_running():
         return {}
@@ -148,7 +150,7 @@ def name_of(database: Mapping[str, Any]) -> str:
 
 
 def _value(database: Mapping[str, Any], setting: str | None, option: str, older: str | None = None) -> str:
-    """Return what Django's driver gets for a setting, which an entry of OPTIONS replaces, also under an older name."""
+    """Return the value that Django's driver gets: OPTIONS[option] or its alias OPTIONS[older], or else `setting`."""
     options = database.get("OPTIONS", {})
     value, old = options.get(option) or database.get(setting or ""), options.get(older)
     # If both names have a value, mysqlclient takes the older one, and PyMySQL the newer one.
@@ -171,7 +173,11 @@ def is_test_database(database: Mapping[str, Any]) -> bool:
 
 
 def dsn_of_tests() -> str:
-    """Return the DSN of Django's test database. Raises TypeError without one, and RuntimeError in a TestCase."""
+    """Return the DSN of Django's test database.
+
+    Raises TypeError outside of a Django test. Raises RuntimeError inside `atomic`, as in a TestCase, whose uncommitted
+    rows the handler's connection could not see.
+    """
     connection = _connection_of_tests()
     if connection.in_atomic_block:
         raise RuntimeError(
@@ -182,7 +188,7 @@ def dsn_of_tests() -> str:
 
 
 def rows_of_tests(query: str) -> list[tuple[Any, ...]]:
-    """Run a query on the connection of Django's running test. Raises TypeError without one."""
+    """Run a query on the connection of Django's running test. Raises TypeError outside of a Django test."""
     with _connection_of_tests().cursor() as cursor:
         cursor.execute(query)
         return list(cursor.fetchall())
@@ -211,7 +217,7 @@ def is_running() -> bool:
 
 
 def _settings() -> Any:
-    return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # each call of a handler asks
+    return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # fast, for each handler call
 
 
 def _database() -> Mapping[str, Any]:

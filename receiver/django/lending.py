@@ -71,7 +71,7 @@ def install() -> None:
 
 
 class _Connections:
-    """Where Django keeps the connections of each thread. A loan follows its call into every thread instead."""
+    """Replaces Django's per-thread store of connections. Code of a call gets the lent connection in any thread."""
 
     def __init__(self, own: object) -> None:
         vars(self)["_own"] = own
@@ -99,7 +99,7 @@ async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
     # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
-    AsyncToSync.executors.current = None  # the thread of an async test would come first
+    AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
     if loan.shared and not waiting:
         call.thread.kept = True
         await call.thread.run(lambda: loan.wrapper)
@@ -112,10 +112,13 @@ def _has_plugin(*methods: object) -> bool:
 
 
 class _Loan:
-    """One `atomic` block. `call` is the call that has it now. `hooks` has the `on_commit` functions of each call.
+    """The event's transaction, lent to Django as one `atomic` block.
 
-    Without a plugin, nobody can tell when the block is entered, or whether it is left if there is no such function. So
-    a handler only pays for what it uses.
+    `call` is the call that uses the block now. `shared` is true if a plugin makes all calls of the transaction use the
+    same block. `hooks` has the `on_commit` functions of each call.
+
+    Without a plugin, the block is only entered when the handler first uses Django's connection, and only left if there
+    are `on_commit` functions. Nothing can observe the difference, and it saves time.
     """
 
     def __init__(self, call: CallScope) -> None:
@@ -182,7 +185,11 @@ class RolledBack(Exception):
 
 
 def _wait_for_old_session(name: str, wait_sql: str) -> None:
-    """A page could otherwise fill the cache again with the old row, just before the COMMIT takes effect."""
+    """Block until the session of an unconfirmed COMMIT can no longer commit. Give up on any error but a lock timeout.
+
+    If a plugin invalidated its cache earlier, a web request could cache the old row again just before the COMMIT takes
+    effect.
+    """
     while wait_sql:
         try:
             with connections[name].cursor() as cursor:
@@ -194,7 +201,7 @@ def _wait_for_old_session(name: str, wait_sql: str) -> None:
 
 
 def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) -> None:
-    """Run an `on_commit` function. Django would log the error of a robust one with its text, which can be data."""
+    """Run an `on_commit` function and log its error. Django would log the message, which can contain user data."""
     CURRENT.set(None)
     try:
         if isinstance(result := function(), CoroutineType):
@@ -244,13 +251,16 @@ def _lent(original: type) -> type:
                 self._inside.append((self.run_on_commit[-1][0], {one: one.rollbacks for one in INSIDE.get()}))
 
         def take_hooks(self) -> list[_Hook]:
-            """Django only drops the functions of its own savepoints, and not of those of `transaction.session`."""
+            """Remove and return the `on_commit` functions, except those whose savepoint was rolled back.
+
+            Django does this for its own savepoints, but does not know those of `transaction.session`.
+            """
             undone = {id(ids) for ids, before in self._inside if any(one.rollbacks != n for one, n in before.items())}
             hooks, self.run_on_commit, self._inside = self.run_on_commit, [], []
             return [hook for hook in hooks if id(hook[0]) not in undone]
 
         def run_and_clear_commit_hooks(self) -> None:
-            """Let Django run the functions of each call by themselves, so that an error skips none of another."""
+            """Run each call's `on_commit` functions separately, so that an error does not skip another call's."""
             for call, hooks in self._loan.hooks:
                 self.run_on_commit = [
                     (ids, partial(_run_hook, call, function, robust=robust), False)
@@ -274,7 +284,7 @@ def _lent(original: type) -> type:
                 raise
 
         def savepoint_rollback(self, sid: str) -> None:
-            # A block in which an error was caught ends without one, and Django undoes all of it without a word.
+            # If the handler catches a database error inside an inner `atomic`, Django silently rolls that block back.
             if self.rollback_exc is not None and sys.exception() is None:
                 self.rollback_exc.add_note(_CAUGHT)
                 self._loan.call.dbapi.fail(self.rollback_exc)
@@ -300,7 +310,10 @@ class _Connection:
         """Do nothing, because the lane has begun the transaction."""
 
     def commit(self) -> None:
-        """Give the loan back. The lane has already ended the transaction, and what follows needs a real connection."""
+        """Stop lending, so that later code gets a real connection. The lane has already ended the transaction.
+
+        Raises NotAllowed if the handler calls this, and not the exit of the `atomic` block.
+        """
         if not self._loan.leaving:
             self._loan.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {ENDS}")
         CURRENT.set(None)
@@ -309,7 +322,7 @@ class _Connection:
 
 
 class _Cursor(Cursor):
-    """Has the exceptions of Django's driver, which can be mysqlclient, and the values that Django asks of it."""
+    """A cursor that behaves as Django expects: it raises its driver's exceptions, and returns TIME as `time`."""
 
     def __init__(self, dbapi: GuardedConnection, driver: Any) -> None:
         super().__init__(dbapi)

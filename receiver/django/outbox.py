@@ -29,7 +29,10 @@ class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Djan
 
 
 def refuse_statements_in_atomic() -> None:
-    """Django cannot execute the statement of `outbox.task`, and another connection would not be part of the block."""
+    """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
+
+    Django cannot execute that statement, and on another connection it would not commit with the block.
+    """
     if connections[alias()].in_atomic_block:
         raise TypeError(
             "inside Django's atomic, call the task's submit() or receiver.django.outbox.submit; Django cannot execute"

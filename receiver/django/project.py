@@ -53,7 +53,7 @@ class DjangoApp(App):
 
 
 def _import_tasks(module: str, *, library: bool) -> None:
-    """A library's tasks.py may be meant for Celery, which the project need not have."""
+    """Import a tasks.py. A library's failure is only logged: its module may need Celery, which the project may lack."""
     try:
         load_named(f"{module}:__name__")
     except NotFound as error:

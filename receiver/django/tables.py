@@ -33,14 +33,14 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
 
 
 def create_test_tables(using: str, **_: object) -> None:
-    """Tests can turn migrations off. Django then creates the tables of models, but the receiver's have none."""
+    """Create the receiver's tables if tests run without migrations. Django then only creates the tables of models."""
     if _is_under_test(using) and MigrationLoader.migrations_module("receiver")[0] is None:
         with connections[using].schema_editor() as editor:
             create_tables(STEPS[-1].version, None, editor)
 
 
 def empty_test_outbox(using: str, **_: object) -> None:
-    """Django only empties the tables of models between tests, but the next test may use the same keys again."""
+    """Empty the outbox between tests, which may reuse keys. Django itself only empties the tables of models."""
     connection = connections[using]
     if _is_under_test(using):
         with connection.cursor() as cursor:

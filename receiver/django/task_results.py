@@ -22,9 +22,12 @@ from receiver.outbox.outcome import State
 from receiver.outbox.request import task_in
 
 HANDLER: Final = "django.task"
-"""All tasks have one name, because a worker names its handlers when it connects, and Django has no list of tasks."""
+"""The handler name that all Django tasks share in Orbit.
+
+A worker must name its handlers when it connects, and Django has no list of its tasks.
+"""
 UNKNOWN_WORKER: Final = "unknown"
-"""Django counts attempts by their `worker_ids`, but a result does not say which workers have made them."""
+"""The placeholder in `worker_ids`. Django counts attempts by that list, but a result does not name its workers."""
 
 _READ: Final = (
     "SELECT o.request, o.state, o.reason, v.result, i.event FROM receiver_outbox AS o"
@@ -65,7 +68,10 @@ class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 def task_at(path: str) -> Task:
-    """Import a task, and nothing else that could be called. Raises InvalidTask, and what its module raises."""
+    """Import the Task at `path`. Any other object is refused, so that a payload cannot run an arbitrary function.
+
+    Raises InvalidTask, and whatever the import of the module raises.
+    """
     try:
         found = import_string(path)
     except ImportError as error:
@@ -76,7 +82,7 @@ def task_at(path: str) -> Task:
 
 
 def ready(result_id: str, call: Enqueued) -> TaskResult:
-    """Return the result of a call that has not started. Raises what `task_at` raises."""
+    """Return the TaskResult, with the status READY, of a call that has not started. Raises what `task_at` raises."""
     task = task_at(call.task).using(
         priority=call.priority, queue_name=call.queue_name, run_after=call.run_after, backend=call.backend
     )
@@ -139,7 +145,10 @@ def read(result_id: str) -> TaskResult:
 
 
 def _ended(event: Event, stored: str | None) -> Ended:
-    """`stored` is the view's result, because `receiver prune` removes that of the event."""
+    """Return how the task of a result event has ended.
+
+    `stored` is the result in the task's view. The event's own copy is not used, because `receiver prune` removes it.
+    """
     try:
         return msgspec.json.decode(stored or "null", type=Ended)
     except msgspec.ValidationError:

@@ -1,8 +1,8 @@
 """The user's handler, and SQLAlchemy for it on the transaction of its event.
 
-call          makes one call in a task of its own, and turns its errors into one failure
+call          loads the handler, makes one call in a task of its own, and turns its errors into one failure
 router        a function for each type of task
-function      loads a function, and runs it on the event loop or in a thread
+function      checks a function, and runs it on the event loop or in a thread
 threads       the thread of a call
 ending        tells SQLAlchemy and Django how the transaction has ended
 watch         notices forgotten awaits, and writes through other connections
@@ -11,9 +11,9 @@ transaction   what the function gets: SQLAlchemy's connection and session, `exec
 dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 mistakes      what is wrong with a handler although its event is stored
 errors        what a failed statement raises
-guard         which statements may leave
+guard         which statements may be sent
 values        how values are written into a statement
-timestamps    which times go into TIMESTAMP columns
+timestamps    converts the datetimes that go into TIMESTAMP columns
 """
 
 from receiver.handler.function import OnResult

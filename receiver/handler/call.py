@@ -55,10 +55,16 @@ __all__ = ["AT_BEGIN", "VARIABLE", "Handler", "OnResult", "Transaction", "load_h
 VARIABLE: Final = "RECEIVER_HANDLER"
 
 AT_BEGIN: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
-"""Awaited before each function, with the earlier calls that wait. `receiver.django` lends the transaction here."""
+"""Hooks that are awaited before the user's function. `receiver.django` adds one that lends Django the transaction.
+
+A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome.
+"""
 
 _MOVED_MOST: Final = 3
-"""Each function is repeated once. But a handler that builds a new router in each call would be repeated for ever."""
+"""How often a call is repeated at most because a function ran in the wrong place; see `Function`.
+
+A function moves only once, but a handler that builds a new router in each call has new functions every time.
+"""
 
 _NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
 
@@ -86,7 +92,10 @@ class Handler:
         self._mistakes = mistakes or Mistakes()
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
-        """Return the events of each call. A batch has the place of its first event."""
+        """Group the events into calls: one for each event, and one for all events of a batch function.
+
+        The calls are in the order of their first events. Events that need no call are left out.
+        """
         calls: dict[object, list[Event]] = {}
         for event in events:
             try:
@@ -105,11 +114,12 @@ class Handler:
         *,
         undoable: bool = False,
     ) -> None:
-        """Make one call within the events' transaction, which must be rolled back after any exception.
+        """Call the user's function for the events. After any exception, the caller must roll the transaction back.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        it, NeedsSavepoint, and HandlerFailed for everything else. If the call must learn of the outcome, it is added to
-        `waiting`, also after an exception. Safe to cancel.
+        that error. Raises NeedsSavepoint if the call must be repeated, has sent SQL, and is not `undoable`. Raises
+        HandlerFailed for everything else. A call with callbacks for the transaction's outcome is added to `waiting`,
+        also after an exception. Safe to cancel.
         """
         function = self._function(events[0])
         assert function is not None
@@ -148,17 +158,17 @@ class Handler:
             return route(self._target, event)
         except NoRoute as error:
             line = line_of_router(self._target)
-            name = f"{class_name(error)}({event.handler or ''})"  # so that each type is a cause of its own
+            name = f"{class_name(error)}({event.handler or ''})"  # so that failures are grouped by type of task
             raise HandlerFailed(event.event_id, name, line, None, str(error), error) from None
 
 
 async def _in_own_task(
     call: CallScope, function: Function, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
-    """Return what the function has raised, and what else keeps its events from being stored.
+    """Run the function in a new asyncio task. Return its exception and the result of `CallScope.end`; each can be None.
 
-    A task has its own context variables, and is the key of scoped sessions. Tasks that the function has only created
-    begin before this one is awaited, so that `end` notices their statements.
+    A separate task isolates context variables and scoped sessions, whose key is the task. It also lets tasks that the
+    function has created but not awaited start before `end` runs, so that `end` notices their statements.
     """
 
     async def run() -> BaseException | None:

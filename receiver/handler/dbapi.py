@@ -35,11 +35,15 @@ INSIDE: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoin
 """The open savepoints that the running code has set, or has inherited from the code that started it."""
 
 _tables: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
-"""For one transaction only, so that a migration of the user's tables needs no restart."""
+"""A cache of column types. It lasts one transaction, so that a migration of the user's tables needs no restart."""
 
 
 class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
-    """PyMySQL's cursor. It is its own connection, so that the answers of threads cannot be mixed up."""
+    """PyMySQL's cursor, changed to send its statements through a GuardedConnection.
+
+    PyMySQL keeps the last result on the connection, where threads could overwrite each other's. So this cursor stands
+    in for the connection, and keeps its own result.
+    """
 
     encoding = "utf8"
 
@@ -51,7 +55,7 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         return super()._get_db() if self.connection is None else self  # the driver refuses a closed cursor
 
     def query(self, sql: str | bytearray) -> None:
-        """Send a final text."""
+        """Send SQL whose parameters are already filled in, and keep the result."""
         self._result = self.connection.send(sql if isinstance(sql, str) else sql.decode())
 
     async def _async_soft_close(self) -> None:
@@ -59,11 +63,13 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 
 
 class GuardedConnection(PoolProxiedConnection):
-    """`failure` is the first thing that keeps the event from being stored, even if the handler has caught it.
+    """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
-    `on_late` is called for each statement that comes after `end`. `blocking` says that a plain function has used
-    its transaction in its thread. A call that is `undoable` begins with a savepoint, so that it can be repeated.
-    `told` says that the lane has ended the transaction, and that the libraries are now being told so.
+    `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
+    `on_late` is called for each statement that comes after `end`. `blocking` is true once a plain function has used its
+    SyncTransaction in a thread. If `undoable` is true, a savepoint precedes the first statement, so that the call can
+    be undone and repeated. `told` is true once the real transaction has ended and SQLAlchemy and Django are being told
+    so; `commit` is then no longer refused.
     """
 
     def __init__(self, transaction: Transaction, application: Application) -> None:
@@ -102,7 +108,7 @@ class GuardedConnection(PoolProxiedConnection):
         return Cursor(self)
 
     def escape(self, value: object) -> str:
-        """Write a value as the driver does."""
+        """Return a value as an SQL literal. A datetime with a zone may get a marker; see `timestamps`."""
         if isinstance(value, values.Listed):
             return ", ".join(map(self.escape, value.values)) or values.NOTHING
         written: str = converters.escape_item(value, "utf8mb4", self._encoders)
@@ -114,7 +120,10 @@ class GuardedConnection(PoolProxiedConnection):
     literal = escape
 
     def send(self, sql: str) -> Result:
-        """Send a final text. Raises NotAllowed, the driver's errors, and StatementFailed after a fatal one."""
+        """Run SQL whose parameters are already filled in, from a thread or from a greenlet on the event loop.
+
+        Raises NotAllowed, the driver's errors, and StatementFailed after an error that has ended the transaction.
+        """
         if not self.ended:
             if self.on_loop:
                 try:
@@ -143,7 +152,10 @@ class GuardedConnection(PoolProxiedConnection):
             self._for_threads.discard(task)
 
     async def _send(self, sql: str) -> tuple[Result, Savepoint | None] | None:
-        """Return None if the call has ended before the statement's turn."""
+        """Check and run one statement at a time. Return its result, and the savepoint that it has set, if any.
+
+        Return None if the call has ended while the statement was waiting for the earlier ones.
+        """
         self._running += 1
         try:
             async with self._turn:
@@ -179,7 +191,7 @@ class GuardedConnection(PoolProxiedConnection):
             self.refuse(f"commit() is refused, because {ENDS}")
 
     def rollback(self) -> None:
-        # A session calls this while the error of its flush is on its way. Another exception would hide that one.
+        # A session calls this while it handles the error of a flush. Raising here would hide that error.
         self.fail(NotAllowed(_ROLLED_BACK))
 
     def close(self) -> NoReturn:
@@ -200,9 +212,10 @@ class GuardedConnection(PoolProxiedConnection):
         raise refusal
 
     async def end(self) -> None:
-        """Accept no more statements: they would become part of another event, or of none.
+        """Accept no more statements, because they would commit with another event, or not at all.
 
-        A thread cannot be cancelled, so its statement is. Safe to cancel: only the wait for that is given up.
+        A thread cannot be cancelled, so this cancels the statements that threads have sent, and waits for them to end.
+        Safe to cancel: only that wait is given up.
         """
         self.ended = True
         if self._running:
@@ -221,6 +234,9 @@ class GuardedConnection(PoolProxiedConnection):
             await self.clean_up()
 
     async def clean_up(self) -> None:
-        """Remove what the call has left in MySQL's session, which the next event uses. A cancellation closes it."""
+        """Remove the call's @variables and named locks, because the next event uses the same MySQL session.
+
+        Safe to cancel: a cancellation closes the connection, which removes them too.
+        """
         for sql in self.guard.resets():
             await self._transaction.run_as_application(sql.encode())

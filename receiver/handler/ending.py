@@ -20,17 +20,20 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import Ending
 
 CALLBACK_S: Final = 30.0
-"""After this time, callbacks are left to their thread, so that one that hangs does not stop the receiver."""
+"""How long the receiver waits for a callback. After that, a callback in a thread runs on, but nobody waits for it."""
 IN_DOUBT_S: Final = 1.0
-"""After an unconfirmed COMMIT, Django's thread waits for the old session. The next try need not wait as long."""
+"""How long the receiver waits for a callback after an unconfirmed COMMIT.
+
+Django's callback then blocks until the old MySQL session can no longer commit, and should not hold up the retry.
+"""
 
 _log: Final = get_logger(__name__)
 
 
 async def tell(calls: Sequence[CallScope], ending: Ending) -> None:
-    """Run the steps that wait for the outcome, in the order of the calls. Raises nothing.
+    """Run the `at_outcome` callbacks of the calls, in order. Their errors are logged, and not raised.
 
-    If this is cancelled, the remaining steps are left out, as they are when the process dies.
+    If this is cancelled, the remaining callbacks are skipped, as they are when the process dies.
     """
     left = len(calls)
     try:

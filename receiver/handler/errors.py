@@ -1,6 +1,7 @@
-"""The error of a handler's failed statement is SQLAlchemy's, and a StatementFailed with `errno`, `kind` and `reason`.
+"""Make the error of a handler's failed statement both SQLAlchemy's DBAPIError and a StatementFailed.
 
-Each of the two was the only one in a release, and handlers that were written for either must catch it.
+One release raised only StatementFailed (with `errno`, `kind` and `reason`), and another only SQLAlchemy's error. The
+`except` clauses of handlers that were written for either release must keep working.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def on_error(context: ExceptionContext) -> None:
-    """The listener of SQLAlchemy's `handle_error`, which every statement of Core and of the ORM passes."""
+    """Make a DBAPIError a StatementFailed too. This listens to `handle_error`, so it covers both Core and the ORM."""
     if isinstance(context.sqlalchemy_exception, DBAPIError):
         _extend(context.sqlalchemy_exception)
 
@@ -35,7 +36,7 @@ def _extend(error: Any) -> Any:
 
 @cache
 def _both(original: type[DBAPIError]) -> type:
-    """Return a subclass that logs and tracebacks show as the original. Its message is the original's too."""
+    """Return a subclass of `original` and StatementFailed, with the name, module and message of `original`."""
 
     def reduce(error: DBAPIError) -> tuple[object, ...]:
         # A pickle cannot name this class.

@@ -28,11 +28,14 @@ _NO_LOOP: Final = re.compile(
     "no (running|current) event loop|awaitable is required|coroutine was expected|'await' expression|can't be awaited"
     "|has no attribute '(run_sync|sync_session|sync_connection)'"
 )
-"""What Python says when code for the event loop meets a thread, or a blocking transaction. No class tells this."""
+"""Matches the errors of async code that was run in a thread, or was given a SyncTransaction.
+
+These errors have no exception class of their own, so only their messages identify them.
+"""
 
 
 def unsuitable(found: object) -> str:
-    """Return why this cannot be a handler, or an empty text."""
+    """Return why `found` cannot be a handler, or an empty string if it can."""
     if not callable(found):
         return "is not a function"
     if functions.yields(found):
@@ -47,17 +50,18 @@ def unsuitable(found: object) -> str:
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Whether a function is an `async def`, or wraps one and says so, as `functools.wraps` does."""
+    """Whether a function is an `async def`, or leads to one through `__wrapped__`, which `functools.wraps` sets."""
     inner = functions.called(function)
     wrapped = getattr(inner, "__wrapped__", getattr(function, "__wrapped__", None))
     return inspect.iscoroutinefunction(inner) or (wrapped is not None and is_async(wrapped))
 
 
 class Function:
-    """Runs an async function on the event loop, and any other in a thread.
+    """A user's function. An async one runs on the event loop, and any other in a thread.
 
-    A wrapper can need the other place: `lambda tx, event: gather(...)` needs the loop, and one that calls `asyncio.run`
-    needs a thread. Its call fails and names it as `misplaced`, so that `Handler` repeats the call for the same events.
+    That choice can be wrong for a wrapper: `lambda tx, event: gather(...)` needs the loop, and a wrapper that calls
+    `asyncio.run` needs a thread. When such a function fails, `run` records it in `call.misplaced`, and `Handler`
+    repeats the call with the function in the other place.
     """
 
     def __init__(self, function: Callable[..., Any], *, batch: bool = False) -> None:
@@ -72,7 +76,7 @@ class Function:
         return None if code is None else f"{code.co_filename}:{code.co_firstlineno}"
 
     async def run(self, call: CallScope, events: list[Event]) -> None:
-        """Call it, await what it returns, and flush its session. Raises what it raises. Safe to cancel."""
+        """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel."""
         argument, moved, result = events if self.batch else events[0], self in call.moved, None
         try:
             if self._async == moved:
@@ -87,7 +91,7 @@ class Function:
         except Exception as error:
             if not moved and (result is None if self._async else _lacks_loop(error)):
                 call.misplaced = self
-                traceback.clear_frames(error.__traceback__)  # or their coroutines could count against the next call
+                traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
             raise
         if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
             call.dbapi.refuse("the handler returned an iterator, which nobody runs")
@@ -115,5 +119,5 @@ def _lacks_loop(error: Exception) -> bool:
     if type(error) not in {RuntimeError, TypeError, AttributeError}:
         return isinstance(error, MissingGreenlet)
     *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-    # The second case is `gather` with the rows of a blocking `fetch`, about which it only says "unhashable".
+    # If `gather` gets the rows of a blocking `fetch`, its error only says "unhashable", so the frame is checked too.
     return _NO_LOOP.search(str(error)) is not None or frame.f_code is asyncio.gather.__code__

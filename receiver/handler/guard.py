@@ -1,6 +1,6 @@
-"""Decide whether the final text of a handler's statement may be sent. No I/O.
+"""Decide whether a handler's statement, with its parameters filled in, may be sent. No I/O.
 
-Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can (MySQL manual,
+Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can commit (MySQL manual,
 "Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
 Functions and triggers need no check, because MySQL does not let them end a transaction.
 """
@@ -49,14 +49,22 @@ class NotAllowed(ValueError):
 
 
 class Advice(str):
-    """A fixed text, as a note on a library's exception. It is the failure's reason, and a test's traceback has it."""
+    """A hint for the user, attached to a library's exception with `add_note`.
+
+    The receiver reports it as the reason of the handler's failure, so it must contain no user data. As a note, it also
+    appears in the traceback of a test.
+    """
 
     __slots__ = ()
 
 
 @dataclass(slots=True, eq=False)
 class Savepoint:
-    """`unflushed` is as it was at the start. It is `shared` once a task or thread outside of it has written."""
+    """A savepoint that the handler has set.
+
+    `unflushed` is what `Guard.unflushed` returned when the savepoint was set. `shared` is true once a task or thread
+    that is not inside the savepoint has written, because a rollback would then undo that write too.
+    """
 
     unflushed: frozenset[int] | None
     shared: bool = False
@@ -79,9 +87,10 @@ class Guard:
         self._locks = False
 
     def check(self, sql: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
-        """Raise NotAllowed unless `sql` is one statement that leaves the transaction and other events alone.
+        """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.
 
-        `inside` are the savepoints that the sender has set or inherited. Return the one that this statement sets.
+        `inside` are the savepoints that the sending task or thread has set or inherited. Return the new savepoint if
+        the statement sets one, and otherwise None.
         """
         code = self.opaque.sub(_blanked, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
@@ -147,7 +156,7 @@ def _writes(code: str) -> bool:
 
 @cache
 def _opaque(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
-    """Return the pattern of strings, quoted names and comments. One that does not end reaches to the text's end."""
+    """Return a regex for strings, quoted names and comments. An unclosed one matches up to the end of the SQL."""
 
     def quoted(mark: str, *, escapes: bool) -> str:
         return rf"{mark}(?:[^{mark}\\]++|\\.)*+{mark}?" if escapes else f"{mark}[^{mark}]*+{mark}?"
@@ -168,7 +177,7 @@ def _blanked(found: re.Match[str]) -> str:
         return text if _PLAIN_NAME.fullmatch(text) else "?"
     if not text.startswith("/*!"):
         return " "
-    # Whether MySQL runs this comment depends on its version. So it must not matter for where the statement ends.
+    # Whether MySQL runs a /*! comment depends on its version. So only plain words pass, which cannot end a statement.
     if not _PLAIN_VERSIONED.fullmatch(text):
         raise NotAllowed("MySQL runs the text of a /*! comment: write it without the comment")
     return f" ? {text[3:-2]} "

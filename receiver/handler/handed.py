@@ -25,18 +25,22 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
 
 HANDED: Final[ContextVar[Handed | None]] = ContextVar("receiver_handed", default=None)
-"""Not a value of the thread: anyio's workers run each job in the context of its sender, and so without this mark."""
+"""Marks the running code as work that a handler has handed to a thread or a pool.
+
+A thread-local value would be wrong. A worker thread of anyio that a handler has started later serves other callers. It
+runs each job in the caller's context, so those jobs do not see this variable.
+"""
 
 
 class Handed:
-    """One job of a pool, or all that a thread does. `lines` is the stack of the code that has handed it over."""
+    """Work that `call` has handed over: one job of a pool, or a whole thread. `lines` is the stack at that moment."""
 
     def __init__(self, call: CallScope) -> None:
         self.call = call
         self.lines = lines_of(sys._getframe())  # noqa: SLF001 - documented
 
     def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        """Call a function with this mark."""
+        """Call a function while `HANDED` is set to this object."""
         token = HANDED.set(self)
         try:
             return function(*arguments, **options)
@@ -53,7 +57,7 @@ def lines_of(innermost: FrameType | None) -> list[str]:
 
 @cache
 def watch_threads() -> None:
-    """Set the hooks, once for the process."""
+    """Patch `ThreadPoolExecutor.submit` and `Thread.start`, once per process, to set `HANDED` in a handler's work."""
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
     start = Thread.start
 
@@ -67,7 +71,7 @@ def watch_threads() -> None:
     @wraps(start)
     def start_marked(self: Thread) -> None:
         if (call := _running()) is not None and self.name != NAME and self.ident is None:
-            # A pool starts its threads for whoever comes first, and they then serve everybody.
+            # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
                 _mark(self, Handed(call))
@@ -89,7 +93,7 @@ def _mark(thread: Thread, handed: Handed) -> None:
     own = {"run": run} if "run" in members else {}
 
     def marked(*_: object) -> None:  # Sentry's hook passes the thread
-        del members["run"]  # it is a reference cycle
+        del members["run"]  # this breaks the reference cycle between the thread and this function
         members.update(own)
         handed.run(run)
 

@@ -17,7 +17,7 @@ _log: Final = get_logger(__name__)
 
 
 class Kind(StrEnum):
-    """The values are stored in `receiver_state`."""
+    """The kinds of mistake. The values are stored in `receiver_state`, so they must not change."""
 
     OUTSIDE_WRITE = "outside_write"
     LATE_WRITE = "late_write"
@@ -63,7 +63,7 @@ _TEXTS: Final = {
 
 
 class Mistake(NamedTuple):
-    """`line` is in the user's code."""
+    """A kind of mistake and its place: a `file:number` in the user's code, or the name of the handler."""
 
     kind: Kind
     line: str
@@ -80,7 +80,7 @@ class Mistake(NamedTuple):
 
 
 class Mistakes:
-    """The mistakes of one process. There are at most as many as the handler has lines."""
+    """Collects the mistakes of one process. It needs no bound, because each kind is kept only once for each line."""
 
     def __init__(self, *, accept_outside_writes: bool = False) -> None:
         self.accept_outside_writes = accept_outside_writes
@@ -100,12 +100,12 @@ class Mistakes:
             self._wake.set()
 
     def take(self) -> dict[Mistake, str]:
-        """Return those that were made since the last call, each with the id of its last event."""
+        """Return the mistakes since the last `take`, each with the id of the last event in which it was made."""
         new, self._new = self._new, {}
         return new
 
     async def wait(self) -> None:
-        """Wait until there is something to take. For one task. Safe to cancel."""
+        """Wait until `take` has a mistake to return. Only one task may wait at a time. Safe to cancel."""
         while not self._new:
             self._wake = asyncio.Event()
             await self._wake.wait()

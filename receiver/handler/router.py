@@ -45,10 +45,11 @@ class Router:
         self._line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
 
     def on(self, *types: str, state: str | Iterable[str] | None = None, batch: bool = False) -> Callable[[F], F]:
-        """Return a decorator for the function of these types. The type "*" stands for all that have no function.
+        """Return a decorator that registers a function for these types of task. "*" stands for all other types.
 
-        With `state`, it only gets those results. Others of its type are stored without a call, unless they have a
-        function of their own. With `batch`, it gets a list of events. Raises TypeError and ValueError.
+        With `state`, the function only gets results in that state or those states. Results in other states are stored
+        without a call, unless another function is registered for them. With `batch`, the function gets a list of
+        events. Raises TypeError and ValueError.
         """
         _check_types(types)
         states = STATES if state is None else [state] if isinstance(state, str) else list(state)
@@ -69,7 +70,7 @@ class Router:
         self._add(types, STATES, None)
 
     def discover(self) -> None:
-        """Import the modules that add further functions. Only Django's App has any. Raises SettingsError."""
+        """Import the modules that register more functions. Only Django's App has such modules. Raises SettingsError."""
 
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
@@ -105,7 +106,7 @@ def has_batches(handler: object) -> bool:
 
 
 def line_of_router(router: Router) -> str:
-    """Return where a router was made."""
+    """Return the `file:number` at which a router was created."""
     return router._line  # noqa: SLF001 - hidden from users only
 
 

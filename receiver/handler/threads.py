@@ -1,7 +1,8 @@
 """The thread of a call. Each call has its own, so that no thread-local value reaches another event.
 
-Plugins keep what they know about a transaction in thread-local values. So a thread that is kept stays until the outcome
-is known, and runs all blocking work of its call: the function, Django's async methods, and what follows the COMMIT.
+Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So a thread can be
+`kept` until the transaction's outcome is known. It then runs all blocking work of its call: the function, Django's
+async methods, and the callbacks after the COMMIT.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NAME: Final = "receiver-handler"
-"""These threads have the whole context, so `handed` leaves them alone."""
+"""The name of a call's thread. `handed` skips threads with this name, because their jobs already get the context."""
 
 MOST: Final = 512
-"""Python cannot end a thread, so those of calls that hang add up."""
+"""How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
 
 _places: Final = threading.BoundedSemaphore(MOST)
 
@@ -49,11 +50,11 @@ class HandlerThread(Executor):
 
     @property
     def busy(self) -> bool:
-        """Whether a job is running."""
+        """Whether a job is running or waiting to run."""
         return bool(self._jobs)
 
     async def run(self, function: Callable[[], T]) -> T:
-        """Call a function in a copy of this context. If this is cancelled, it goes on, and nobody waits for it."""
+        """Call a function in the thread, in a copy of the caller's context. After a cancellation, it runs on."""
         if self.busy:
             return await self._other().run(function)
         loop = asyncio.get_running_loop()
@@ -82,7 +83,7 @@ class HandlerThread(Executor):
         return value
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Take a job of `sync_to_async`."""
+        """Queue a job for asgiref's `sync_to_async`, which uses this object as its executor."""
         if self._in_function:
             return self._other().submit(fn, *args, **kwargs)
         future: Future[T] = Future()
@@ -122,7 +123,7 @@ class HandlerThread(Executor):
             self._spare.close()
 
     def _other(self) -> HandlerThread:
-        """The running job may be waiting for the new one, as with `asyncio.run`. So that needs another thread."""
+        """Return a spare thread for a new job, because the running job may be waiting for it, as in `asyncio.run`."""
         if self._spare is None:
             self._spare = HandlerThread()
             if self._closed:

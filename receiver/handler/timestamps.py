@@ -1,8 +1,9 @@
-"""Let a time with a zone mean its moment if it goes into a TIMESTAMP column. No I/O.
+"""Make a datetime with a zone keep its instant when it is written to a TIMESTAMP column. No I/O.
 
-The driver leaves the zone out, and MySQL reads the rest in the session's zone. For a TIMESTAMP, that is another moment.
-A DATETIME has no zone and must keep the digits that it is given, and no literal does both. So a time is first written
-with its moment in a comment, and the final text then shows for which column it is meant.
+The driver drops the zone, and MySQL reads the remaining digits in the session's zone. In a TIMESTAMP, that gives
+another instant. A DATETIME has no zone and must keep the digits that it is given, so no literal suits both types.
+Therefore each literal is first followed by a marker: a comment with its UTC time. When the statement is complete,
+`Marked` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ if TYPE_CHECKING:
     from datetime import datetime
 
 Tables: TypeAlias = Mapping[str, Mapping[str, str]]
-"""The type of each column of each table, in their order and in lower case."""
+"""Table name -> column name -> data type, all in lower case. The columns are in the table's order."""
 _Part: TypeAlias = tuple[str | None, list[int]]
-"""The type of the column of times to which a part of a statement is assigned, if any, and the places of its words."""
+"""A part of a statement: the type of the date or time column that it is assigned to, or None, and its word indexes."""
 
 MARK: Final = "/*UTC "
 
@@ -30,7 +31,7 @@ COLUMNS: Final = Statement(
     " WHERE TABLE_SCHEMA IN (DATABASE(), %s) AND TABLE_NAME IN (%s) ORDER BY TABLE_NAME, ORDINAL_POSITION",
     ("names", "names"),
 )
-"""The columns of all tables that a statement can mean by its `names`."""
+"""Reads the column types of every table that a statement may refer to. The parameter is `Marked.names`."""
 
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
@@ -38,12 +39,12 @@ _CLAUSES: Final = frozenset({"select", "set", "update", "from", "on", "where", "
 
 
 def marked(literal: str, value: datetime) -> str:
-    """Return the driver's literal of a time with a zone, followed by its moment."""
+    """Append a marker with the UTC time of `value` to the driver's literal of that datetime."""
     return f"{literal}{MARK}{value.astimezone(UTC).replace(tzinfo=None)}*/"
 
 
 class Marked:
-    """A statement with marked times. `opaque` matches its strings, quoted names and comments."""
+    """A statement that contains markers. The regex `opaque` matches its strings, quoted names and comments."""
 
     def __init__(self, sql: str, opaque: re.Pattern[str]) -> None:
         self._sql = sql
@@ -52,11 +53,11 @@ class Marked:
 
     @property
     def names(self) -> frozenset[str]:
-        """All that may be the name of a table or of a database."""
+        """Every word of the statement that could be the name of a table or of a database."""
         return frozenset(one[0].strip("`") for one in self._tokens if one[0][0] in "`_$" or one[0][0].isalpha())
 
     def text(self, tables: Tables) -> str:
-        """Return the statement with the moment in place of each time that is meant for a TIMESTAMP."""
+        """Return the SQL, with each marked literal for a TIMESTAMP column converted from UTC to the session's zone."""
         parts, done = [], 0
         for at, kind in sorted(_types(self._words, tables)):
             if kind == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[at][0])):
@@ -67,10 +68,11 @@ class Marked:
 
 
 def _types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | None]]:
-    """Yield the position of each mark, and the type of its column.
+    """Yield the word index of each marker, and the type of the column that its datetime is meant for.
 
-    The assigned column decides, except for a time that is compared with another, as in `IF(shipped_at < :at, ...)`.
-    Where no column of times is assigned, the last one before the time decides, or else the first one after it.
+    That is the column to which the value is assigned, unless the value is compared with another date or time column, as
+    in `IF(shipped_at < :at, ...)`. Without an assignment to such a column, it is the nearest one before the marker, or
+    else the first one after the marker.
     """
     columns = _columns(words, tables)
     for assigned, part in _parts(words, columns, _inserted(words, tables)):
@@ -82,7 +84,10 @@ def _types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, str | No
 
 
 def _columns(words: Sequence[str], tables: Tables) -> list[str | None]:
-    """Return the type of each word that names a column of times. Without a table, the first that has it is meant."""
+    """Return, for each word, the type of the date or time column that it names, or None.
+
+    A column name without a table is looked up in the statement's tables, in the order in which they appear.
+    """
     named = [(at, tables[word]) for at, word in enumerate(words) if word in tables]
     aliases = {word: table for at, table in named for word in words[at + 1 : at + 2 + ("as" in words[at : at + 2])]}
     owners, anywhere = {**tables, **aliases}, ChainMap(*(dict(table) for _, table in named))

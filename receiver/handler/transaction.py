@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
 CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
-"""The call to which the running code belongs. The tasks that it starts inherit this."""
+"""The handler call to which the running code belongs. Tasks that the handler starts inherit the value."""
 
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
-"""A listener of a flush can make new changes. `Session.commit` flushes this often."""
+"""How often a session is flushed at most, as in `Session.commit`. A listener of a flush can make new changes."""
 _session_ends: Final = attrgetter(
     *("before_commit", "after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end"),
     *("deleted_to_detached", "deleted_to_persistent", "pending_to_transient", "persistent_to_transient"),
@@ -52,7 +52,7 @@ _session_ends: Final = attrgetter(
 """Gets the listeners of the events that a session can have when its transaction ends."""
 _ENGINES_MOST: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
-"""They have no connections, only a dialect that knows its server, and the cache of compiled statements."""
+"""A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements."""
 
 
 class Transaction:
@@ -72,9 +72,9 @@ class Transaction:
         return self._call.session
 
     async def execute(self, statement: str | Executable, parameters: Parameters = _NONE) -> int:
-        """Run a text with parameters such as `:name`, or an expression. Return how many rows it inserted or found.
+        """Run SQL with parameters such as `:name`, or a SQLAlchemy statement. Return the number of matched or new rows.
 
-        If MySQL refuses it outside of a savepoint, the event is not stored, even if you catch the error.
+        If MySQL refuses the statement outside of a savepoint, the event is not stored, even if you catch the error.
         """
         return await greenlet_spawn(self._call.execute, statement, parameters)
 
@@ -127,10 +127,12 @@ def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
-    In a `strict` call, a write through another connection is refused, and not only reported. `at_end` are called when
-    the handler has returned. They can fail the event. `at_outcome` are called when the transaction has ended, in
-    `context`, each in the call's thread or else on the event loop. `moved` are the functions that earlier calls for the
-    same events have found `misplaced`; see `Function`. `loan` belongs to `receiver.django`.
+    In a `strict` call, a write through another connection is refused, and not only reported. The callbacks in `at_end`
+    run when the handler has ended, and can fail the event. Those in `at_outcome` run in a copy of `context` when the
+    transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
+
+    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse.
+    `moved` has such functions from earlier tries of this call; see `Function`. Only `receiver.django` uses `loan`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -213,7 +215,7 @@ class CallScope:
 
     @property
     def _has_listeners(self) -> bool:
-        """Whether anybody would notice the end of SQLAlchemy's transaction. Otherwise, it is not worth its time."""
+        """Whether a listener waits for the end of SQLAlchemy's transaction. If none does, ending it is skipped."""
         connection = self._connection
         if connection._has_events and (connection.dispatch.commit or connection.dispatch.rollback):  # noqa: SLF001
             return True
@@ -222,7 +224,7 @@ class CallScope:
         return any(_session_ends(self.session.sync_session.dispatch))
 
     def keep_thread_for_listeners(self) -> None:
-        """Let SQLAlchemy's listeners run in the thread in which a plain function has used its objects."""
+        """Keep the thread of a plain function alive, so that SQLAlchemy's listeners see its thread-local values."""
         if self.dbapi.blocking and self._has_listeners:
             self.thread.kept = True
 
@@ -230,12 +232,15 @@ class CallScope:
         """Do the half of `Session.commit` that comes before the COMMIT: `before_commit`, and the last flush."""
         if "session" in vars(self) and self.dbapi.failure is None and self._has_listeners:
             session = self.session.sync_session
-            # `prepare` is this method, but only accepts sessions for two-phase commits.
+            # SQLAlchemy's public `prepare` calls this private method, but only accepts sessions for two-phase commits.
             first_half = (session.get_transaction() or Session.begin(session))._prepare_impl  # noqa: SLF001
             await (self.thread.run(first_half) if self.dbapi.blocking else greenlet_spawn(first_half))
 
     def _finish(self, ending: Ending) -> None:
-        """End SQLAlchemy's transaction as MySQL's has ended. In doubt, it announces neither outcome."""
+        """Commit or roll back SQLAlchemy's objects as MySQL has done, so that their listeners run.
+
+        After an unconfirmed COMMIT of a successful call, the session is only closed, because the outcome is unknown.
+        """
         session = self.session.sync_session if "session" in vars(self) else None
         try:
             if ending.committed and self.succeeded:
@@ -274,7 +279,7 @@ class CallScope:
 
 
 async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mistakes) -> CallScope:
-    """Prepare a call of a handler. Only the first one of a connection asks the server anything. Safe to cancel."""
+    """Create the scope of a call. Only the first call on a connection has to query the server. Safe to cancel."""
     application = await transaction.application()
     if application not in _engines:
         engine = await greenlet_spawn(_engine, GuardedConnection(transaction, application), application.database)
@@ -326,7 +331,8 @@ class _Session(_NeverEnds, Session):
     def begin(self, nested: bool = False) -> SessionTransaction:
         """Set a savepoint, also for `begin()`: the event's transaction has begun, and must outlast the block."""
         transaction = super().begin(nested=True)
-        # The session would wait for its own first statement, and so not undo those of `transaction.execute`.
+        # Send SAVEPOINT now. The session would delay it until its own first statement, so that a rollback would miss
+        # earlier statements of `transaction.execute`.
         self._beginning = True
         try:
             self.connection()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Executable
 
 NOTHING: Final = "SELECT NULL FROM DUAL WHERE FALSE"
-"""MySQL has no empty list. With this, IN is false and NOT IN is true."""
+"""Stands for an empty list, which MySQL's syntax lacks. With this subquery, IN is false and NOT IN is true."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,12 +31,15 @@ class Listed:
 
 @lru_cache(maxsize=256)
 def text_clause(statement: str) -> TextClause:
-    """Return SQLAlchemy's `text`, which is slow to make."""
+    """Return SQLAlchemy's `text(statement)`. It is cached, because building it is slow."""
     return text(statement)
 
 
 def bound(statement: str | Executable, name: str, value: object) -> object:
-    """Apply two rules of `execute` that SQLAlchemy lacks: a list fills `IN (:ids)`, and a string's times are UTC."""
+    """Return the value to bind to the parameter `name`, after two rules that `execute` adds to SQLAlchemy's.
+
+    A list is expanded for `IN (:ids)`. If the statement is a plain string, a datetime with a zone is converted to UTC.
+    """
     if isinstance(statement, str) and isinstance(value, datetime) and value.tzinfo is not None:
         return value.astimezone(UTC)
     if isinstance(value, str | int):
@@ -70,7 +73,7 @@ def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
         return f"_binary X'{value.hex()}'"
 
     def sequence(values: Iterable[object], mapping: object) -> str:
-        """For `IN :ids`. The driver's own left this table in PyMySQL 1.2."""
+        """Encode a list for `IN :ids`. PyMySQL 1.2 has dropped its own encoder for sequences."""
         return f"({','.join(converters.escape_item(one, 'utf8mb4', mapping) for one in values)})"
 
     sequences = dict.fromkeys((tuple, list, set, frozenset), sequence)

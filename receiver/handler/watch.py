@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
 
 _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Without `await`, these coroutines lose no row, and handlers that were written for 0.2.0 may lack it."""
+"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
 
 _OUTSIDE: Final = "a write through another connection would not commit with the event: use the handler's transaction"
 
 
 def watch() -> None:
-    """Set the hooks that are still missing."""
+    """Install the hooks that are not installed yet. Django's hook can only be installed once Django is imported."""
     _watch_awaits()
     _watch_sqlalchemy()
     watch_threads()
@@ -45,10 +45,10 @@ def watch() -> None:
 
 
 def late_write(call: CallScope, function: Function) -> None:
-    """Report that the running code has used the transaction of an event that did not wait for it."""
+    """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
         line = _line(call)
-        # The thread of Django's async methods has no line of the user.
+        # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
         call.report(Mistake(Kind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
 
 
@@ -101,7 +101,10 @@ def _watch_django() -> None:
 
 
 def _check(cursor: Any, sql: str) -> None:
-    """Look at a statement that another connection is about to send. In a strict call, raise NotAllowed instead."""
+    """Report a mistake if a handler is about to write to the receiver's database through another connection.
+
+    In a strict call, raise NotAllowed instead, unless it is too late to keep the event from being stored.
+    """
     call, handed = CURRENT.get(), None
     if call is None and (handed := HANDED.get()) is not None:
         call = handed.call
@@ -109,7 +112,7 @@ def _check(cursor: Any, sql: str) -> None:
         return
     # Only the server knows whether two addresses are the same.
     server = database = None
-    with suppress(Exception):  # then it is no MySQL, or the statement itself fails too
+    with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
         cursor.execute(f"SELECT {SERVER_ID}, DATABASE()")
         ((server, database),) = cursor.fetchall()
     ours = call.dbapi.application

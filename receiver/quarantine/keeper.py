@@ -1,7 +1,7 @@
 """Write refused events to the quarantine in the background.
 
-Refusing an event must not depend on this. So a handler only hands the event over and goes on. If it cannot be written,
-this is logged, and the event has its next chance when it is delivered again.
+Refusing an event must not depend on this write. So the code that handles a delivery only queues the event and goes on.
+A failed write is logged, and is tried again when the event is delivered again.
 """
 
 from __future__ import annotations
@@ -25,13 +25,19 @@ if TYPE_CHECKING:
 
 WAITING: Final = 1000
 WAITING_LENGTH: Final = 16 * 1024 * 1024
-"""So many events wait at most, with so many characters together. A whole window of events can fail at once."""
+"""The most characters that all queued events may have together. `WAITING` limits their number.
+
+The limits are generous, because a subscription's whole window of events can fail at once.
+"""
 
 LAST_S: Final = 0.5
-"""At the end, so much time is left for events that still wait."""
+"""How long a shutdown waits for the queued events to be written."""
 
 QUIET_S: Final = 10.0
-"""Thousands of events can fail together. So a full table is left alone for this time, and a warning is not repeated."""
+"""How long writes pause when the table is full, and how long a warning is not repeated.
+
+Thousands of events can fail together.
+"""
 
 Keep: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
 """The type of `Keeper.keep`."""
@@ -40,7 +46,7 @@ _log: Final = get_logger(__name__)
 
 
 class Keeper:
-    """Writes one event after the other. `failed` counts those that could not be written."""
+    """Writes refused events to the quarantine, one at a time. `failed` counts the events that could not be written."""
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
@@ -51,7 +57,7 @@ class Keeper:
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
-        """Hand an event over, or the text of an invalid one, if `outcome` is in KEPT. This never waits."""
+        """Queue an event, or the text of an invalid one, for writing if `outcome` is in KEPT. This never waits."""
         if outcome not in KEPT:
             return
         refused = Refusal.of(delivery_id, event, outcome, error)
@@ -63,7 +69,7 @@ class Keeper:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Write events until the context ends, and those that still wait then for at most `LAST_S`."""
+        """Write queued events while the context is open. At its exit, wait at most `LAST_S` for the remaining ones."""
         task = asyncio.create_task(self._run(), name="receiver-quarantine")
         try:
             yield

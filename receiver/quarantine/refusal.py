@@ -27,8 +27,9 @@ _NAMES: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "h
 class Refusal:
     """A refused event. `text` is the canonical text of the event as it arrived.
 
-    The ids are None if the event has no valid ones. `recorded_sha256` is the digest of the stored event with the same
-    id. After a version conflict, it is found when the event is written to the quarantine.
+    `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
+    digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
+    digest from the database.
     """
 
     delivery_id: str
@@ -66,7 +67,7 @@ class Refusal:
 
 
 def explain(error: Exception) -> str:
-    """Say for people why an event is refused. The digests of a conflict are in members of their own."""
+    """Return a readable reason for the refusal. It omits the digests of a conflict, which have their own fields."""
     if isinstance(error, EventConflict):
         return "the inbox has another event with this id"
     return (error.cause if isinstance(error, HandlerFailed) else str(error))[:DETAIL_LENGTH]
@@ -79,7 +80,7 @@ def different(one: str, other: str) -> list[str]:
 
 
 def names_in(text: str) -> list[str | None]:
-    """Return the event's id, the task's id, the key and the handler of any text. None stands for an invalid one."""
+    """Return the event id, task id, key and handler in an event's JSON. Each is None if it is missing or invalid."""
     found: dict[str, str | None] = dict.fromkeys(_NAMES)
     with suppress(msgspec.DecodeError):
         for name, raw in _members(text).items():

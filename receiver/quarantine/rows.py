@@ -3,7 +3,7 @@
 An event counts as stored when the inbox has it with the same digest. So nothing has to be marked after it has arrived
 again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
 event that is stored. The row of a discarded event is the record of that decision, so it stays and does not count.
-Such rows can be many, so the queries pass them by with the indexes `by_state` and `by_event`, if the table has these.
+Such rows can be many, so the queries skip them with the indexes `by_state` and `by_event`, if the table has these.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -30,8 +30,10 @@ if TYPE_CHECKING:
     from receiver.quarantine.refusal import Refusal
 
 MOST: Final = 1000
-"""So many events are kept for each receiver name and queue. Receivers that refuse at the same time can exceed it by one
-each. An event has at most 512 KiB."""
+"""How many events are kept for each receiver name and queue. Each has at most 512 KiB.
+
+Receivers that refuse events at the same time can exceed the limit by one each.
+"""
 CALL_S: Final = 5.0
 
 _MINE: Final = "FROM receiver_quarantine AS q WHERE $scope"
@@ -123,7 +125,10 @@ class State(StrEnum):
 
 
 class Entry(NamedTuple):
-    """A row without the event, in the order in which it is printed. Names with `recorded` are of the stored event."""
+    """A quarantine row without the event's text. The fields are in the order in which they are printed.
+
+    The `recorded_` fields describe the stored event with which the refused one conflicts.
+    """
 
     delivery_id: str
     reason: Outcome
@@ -190,7 +195,10 @@ class Quarantine:
         return [_entry(row) for row in await self._fetch(_WAITING, most=most)]
 
     async def about(self, an_id: str | None, key: str | None) -> list[Entry]:
-        """Return the entries with an id or a key whose events are not stored. Without the table, there are none."""
+        """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored.
+
+        Without the table, there are none.
+        """
         member = f'"key":{msgspec.json.encode(key or "").decode()}'
         rows = await if_migrated(self._fetch(_ABOUT, id=an_id or "", member=member, most=20))
         return [_entry(row) for row in rows or ()]
@@ -223,9 +231,9 @@ class Quarantine:
             await self._change(_DISCARD, ids=list(delivery_ids))
 
     async def accept(self, delivery_id: str, sha256: str) -> None:
-        """Record the digest with which the inbox has the event.
+        """Replace an entry's digest with the digest of the event in the inbox, so that the entry counts as stored.
 
-        It only differs if the event was invalid when it arrived, and a newer receiver writes its text differently.
+        The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
         """
         await self._change(_ACCEPTED, delivery_id=delivery_id, event_sha256=sha256)
 

@@ -1,7 +1,8 @@
 """What is checked on each connection and in each storing transaction, because it can change while a receiver runs.
 
-Another instance or a command commits its note in `receiver_state` before it goes on, and this reads the notes after the
-events have arrived. A refusal pauses the receiver, whose probe then makes the same check until it passes.
+An instance or a command that changes the receiver's name or handler, or prunes tasks, first commits a note about this
+in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees every note that is
+older than their delivery. A refusal pauses the receiver, whose probe then repeats the check until it passes.
 """
 
 from __future__ import annotations
@@ -68,9 +69,9 @@ class Admission:
         self.earlier_names = (await names.names_of(lane, self._settings.scope, subscription)).others
 
     async def admit_connection(self, transaction: Transaction) -> None:
-        """Raise Refusal if the DSN now leads to another database. A lane can connect again without any outage.
+        """Raise Refusal if the DSN now leads to another database. A lane can reconnect without a noticeable outage.
 
-        This writes no missing id, because a restore may be about to insert it.
+        Unlike `bind`, this does not write a missing database id, because a restore may be about to insert that row.
         """
         if self._binding is not None and not (await identify(transaction, self._settings)).matches(self._binding):
             raise Refusal("this is not the database to which the subscription is bound")
@@ -80,11 +81,14 @@ class Admission:
         pruned_until = await self.check_notes(transaction)
         if pruned_until is None or self._settings.handler is None:
             return {}
-        # Only an Orbit that went back delivers such an event, and the inbox no longer recognises it.
+        # Only a restored Orbit delivers an event that old, and the pruned inbox cannot recognise it as a duplicate.
         return {one.event_id: InvalidEvent(_PRUNED) for one in events if one.occurred_at <= pruned_until}
 
     async def check_notes(self, transaction: Transaction) -> datetime | None:
-        """Raise Refusal if the receiver's name or handler has changed. Return up to when tasks were pruned."""
+        """Raise Refusal if the subscription was bound to another name, or only another instance has a handler.
+
+        Return the time up to which `receiver prune --tasks` has removed events, or None.
+        """
         settings, name = self._settings, self._settings.consumer_name
         of_names = names.PREFIX + settings.subscription_id
         asked = {

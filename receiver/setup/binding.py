@@ -58,7 +58,11 @@ class BindingRefused(Exception):
 
 
 class Database(NamedTuple):
-    """What a database says about itself. `unusable` is why `receiver_state` cannot be used."""
+    """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
+
+    `location` is a hash of the server's UUID, its port and the database's name. `unusable` is the reason why
+    `receiver_state` cannot be used, or None.
+    """
 
     location: str
     database_id: str | None = None
@@ -83,7 +87,7 @@ def refusal(bound: Binding | None, database: Database, *, name: str, handler: bo
 
 
 async def identify(transaction: Transaction, settings: Settings) -> Database:
-    """Read what the database says about itself."""
+    """Read the database's location, its id, and whether its receiver uses a handler."""
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.obstacle(transaction):
         return Database(location, unusable=unusable)
@@ -111,9 +115,10 @@ async def check_binding(client: OrbitClient | None, lane: Lane | LanePool, setti
 async def bind(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription
 ) -> Binding | None:
-    """Check as `check_binding` does, and bind a subscription that is still free.
+    """Check as `check_binding` does, and bind the subscription if it is not bound yet.
 
-    Return what the database must match from now on, or None if nothing identifies it.
+    Return the binding that the database must match from now on. Return None if the subscription is not bound and the
+    database cannot store an id.
     """
     bound, database = _binding(subscription), await read_database(lane, settings)
     _require(bound, database, settings)
@@ -139,7 +144,7 @@ async def bind(
 async def rebind(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
 ) -> Subscription | None:
-    """Bind the subscription to these settings, whatever it had. With an older Orbit, change only the database."""
+    """Replace the subscription's binding with these settings. With an older Orbit, change only the database."""
     database = await read_database(lane, settings)
     if database.unusable is not None:
         raise BindingRefused(f"{database.unusable}; {MIGRATE}")
@@ -147,7 +152,7 @@ async def rebind(
     database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
     request = _request(settings, database_id, database.location)
     after = await unless_older(client.rebind_subscription(settings.subscription_id, request))
-    # Only now, so that a credential without the permission cannot make the database forget its handler.
+    # This follows Orbit's answer, so that a credential that may not rebind cannot make the database forget its handler.
     await _remember(lane, settings, database_id, handler=request.handler)
     left = _binding(before)
     # A node of 0.2.0 does not remember the name.
@@ -159,7 +164,10 @@ async def rebind(
 async def _remember_names(
     lane: Lane, settings: ConsumeSettings, subscription: Subscription, also: Sequence[str] = ()
 ) -> None:
-    """Store the earlier names, if there are any. Instances that still run under one of them then pause."""
+    """Store the receiver's earlier names, and move their quarantined events to the current name.
+
+    Instances that still run under an earlier name then pause.
+    """
     queue_id = settings.scope["queue_id"]
     known = await names.names_of(lane, settings.scope, subscription, also)
     if known.earlier and known != (await names.recorded(lane, queue_id)).get(settings.subscription_id):
@@ -183,7 +191,7 @@ async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) ->
 
 
 async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
-    """Store the id unless there is one, and `handler` unless it is None. Return the stored id."""
+    """Store `proposed_id` unless the database has an id, and `handler` unless it is None. Return the database's id."""
 
     async def work(transaction: Transaction) -> str:
         stored = await state.setdefault(transaction, settings.scope, DATABASE_ID, proposed_id)
@@ -197,15 +205,16 @@ async def _remember(lane: Lane, settings: Settings, proposed_id: str, *, handler
         except NotCommitted as error:
             if error.errno != LOCK_WAIT_TIMEOUT:
                 raise
-            # Which id counts is only known when that session has ended.
+            # Another session has locked the row. Which id is stored is only known when that session has ended.
             reason = "another start has not finished its COMMIT in receiver_state"
             _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 
 
 async def unless_older(call: Awaitable[T]) -> T | None:
-    """Return Orbit's answer about a subscription, or None if the node is too old to have the route.
+    """Return Orbit's answer, or None if the node is too old to have the route (HTTP 404 or 405).
 
-    The caller must read the subscription too. None is ever removed, so it is then the route that is missing.
+    If the call is about a subscription, the caller must also read that subscription. Subscriptions are never deleted,
+    so a 404 can then only mean that the route is missing.
     """
     try:
         return await call

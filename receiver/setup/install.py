@@ -53,7 +53,10 @@ async def init(dsn: DSN) -> int:
 
 
 async def _check_present(lane: Lane) -> None:
-    """Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them."""
+    """Raise InstallRefused if the database has one of the receiver's tables, or the platform's tables.
+
+    Existing tables are never changed or repaired. If an `init` failed in the middle, a person must check them.
+    """
     present = {row[0] for row in await Rows(lane, {}, CALL_S).fetch(_PRESENT)}
     if existing := [name for name in metadata.tables if name in present]:
         refused = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused

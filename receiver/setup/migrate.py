@@ -107,7 +107,10 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
 
 
 async def _add_indexes(lane: Lane) -> None:
-    """An older quarantine lacks its indexes. They only save time, so an account without INDEX can migrate too."""
+    """Add the indexes that an older quarantine table lacks.
+
+    They only save time, so errors are ignored, and an account without the privilege INDEX can migrate too.
+    """
     for index in receiver_quarantine.indexes:
         with suppress(DatabaseError):  # the index exists, or the account may not create it
             await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_S)

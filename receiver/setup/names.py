@@ -1,7 +1,7 @@
-"""The earlier names of a subscription's receiver. A result that a handler has had under one of them is handled.
+"""The earlier names of a subscription's receiver. A result that was handled under one of them is not handled again.
 
-Orbit remembers them, because the receiver's database can go back to before a change of the name. The database remembers
-them too, because Orbit can go back as well, and for commands that do not ask it.
+Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
+remembers them too, because Orbit can be restored as well, and because some commands do not ask Orbit.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
 
 OWNER: Final = ""
-"""The `consumer_name` of these rows in `receiver_state`, which belong to no single name."""
+"""The `consumer_name` of the rows in `receiver_state` that hold the names. They belong to no single receiver name."""
 PREFIX: Final = "names:"
 _SUBSCRIPTIONS_MOST: Final = 1000
 _TAKE_OVER: Final = sql(
@@ -34,7 +34,7 @@ _TAKE_OVER: Final = sql(
 
 
 class Names(msgspec.Struct, frozen=True):
-    """What the database knows of one subscription. `earlier` can have the current name, too."""
+    """The current and earlier names of one subscription's receiver. `earlier` can include the current name."""
 
     current: str
     earlier: tuple[str, ...] = ()
@@ -73,5 +73,5 @@ async def record(transaction: Transaction, queue_id: str, subscription_id: str, 
 
 
 async def take_over_refused(transaction: Transaction, queue_id: str, names: Names) -> None:
-    """Move the refused and discarded events of the earlier names to the current one, to which they now come."""
+    """Move quarantined events that are not stored to the current name, under which Orbit now delivers them."""
     await transaction.execute(_TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id})

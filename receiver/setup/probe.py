@@ -24,7 +24,10 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 PROOF_ROWS: Final = 8
-"""`prove_commit` picks from this many rows. This limits the sessions that restarts leave behind while COMMITs hang."""
+"""How many inbox rows `prove_commit` may choose from.
+
+While COMMITs hang, each restart leaves a session behind that locks one row, so this also limits those sessions.
+"""
 
 _REHEARSAL: Final = "rehearsal-"
 """A prefix that no real id can have, because ids are hexadecimal digits."""
@@ -43,7 +46,7 @@ class Probe:
         self.lane = lane
         self.store = Store(lane, **for_store)
         self._proving: dict[str, str] | None = None
-        """The row of a `prove_commit` that has not succeeded yet."""
+        """The key of the row that an unfinished or failed `prove_commit` has used. The next one uses it again."""
 
     def checks(self) -> Mapping[str, Callable[[], Awaitable[object]]]:
         """Return everything that is checked in the database before the first delivery, in this order.
@@ -57,7 +60,11 @@ class Probe:
         }
 
     async def passes(self, in_doubt: Event | None, probes: int) -> bool:
-        """Return whether an outage is over, and log why not. Safe to cancel."""
+        """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
+
+        The event `in_doubt` is stored as the test of a COMMIT if no inbox row is available for `prove_commit`. `probes`
+        is only logged.
+        """
         self.lane.admit_again()  # another database's dump may have been loaded meanwhile
         try:
             await check_again(self.lane)
@@ -101,10 +108,10 @@ class Probe:
             raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
 
     async def prove_commit(self, *, budget_s: float = CALL_S) -> bool:
-        """Change a stored event and change it back, and commit this. Return false if no stored event is free.
+        """Test a COMMIT: change an inbox row, change it back, and commit. Return false if there is no unlocked row.
 
-        A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even if no COMMIT
-        gets an answer. This one waits for both, as for an event, and leaves the tables as they were.
+        A transaction that is rolled back waits neither for the disk nor for replicas, so it succeeds even while COMMITs
+        hang. This transaction waits for both, as an event's does, and leaves the tables as they were.
 
         Raises NotCommitted, CommitUnconfirmed. Safe to cancel.
         """
@@ -123,7 +130,11 @@ class Probe:
         return True
 
     async def _row_for_proof(self, transaction: Transaction) -> dict[str, str]:
-        """Avoid the row of another receiver whose COMMIT hangs. If that happens to many, wait for one of them."""
+        """Return the key of an inbox row that is not locked, as by another receiver whose COMMIT hangs.
+
+        The last of `PROOF_ROWS` rows is returned even if it is locked, so that the caller waits for its lock. Raises
+        _NoFreeRow if there are fewer rows and none is free.
+        """
         rows = await transaction.fetch(sql.SELECT_ANY_RECORDED, {**self.store.scope, "most": PROOF_ROWS})
         for number, (event_id,) in enumerate(rows, 1):
             identity = {**self.store.scope, "event_id": event_id}

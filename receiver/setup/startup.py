@@ -38,7 +38,7 @@ _NO_ROLLBACK: Final = Statement(
     " ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT 10"
 )
 
-# Half a year later too, because some zones only equal UTC in winter.
+# The zone is also compared half a year from now, because some zones only equal UTC in winter.
 _SERVER_ZONE: Final = Statement(
     "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"
     " FROM (SELECT UTC_TIMESTAMP() AS moment UNION ALL SELECT UTC_TIMESTAMP() + INTERVAL 6 MONTH) AS moments"

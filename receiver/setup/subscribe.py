@@ -38,7 +38,7 @@ async def subscribe(settings: Settings) -> Subscription:
     """
     queue_id = settings.credentials.queue_id
     # The platform finds an earlier subscription by this key, so it must never change. It compares the request with the
-    # first one, and not with the window of today, which stays as it is.
+    # one that created the subscription, so a window that was changed since then causes no conflict, and is kept.
     key = f"{_KEY}{settings.consumer_name}.{queue_id}"
     types = [one for one in EventType if one.value in RESULT_EVENT_TYPES]
     wanted = CreateSubscription(queue_id=queue_id, event_types=types)
@@ -52,7 +52,7 @@ async def subscribe(settings: Settings) -> Subscription:
         except HTTPError as error:
             if error.code != "IDEMPOTENCY_CONFLICT":
                 raise
-        # An older node does not know that both windows have been defaults.
+        # The subscription may have the earlier default window, which an older node takes for a different request.
         return await client.create_subscription(key, replace(wanted, window=_FIRST_WINDOW))
 
 
@@ -103,7 +103,7 @@ async def located(settings: ConsumeSettings) -> ConsumeSettings:
 
 
 def _receivers(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
-    """Return the name of each subscription's receiver: that of its binding, or else the one for which it was made."""
+    """Map subscription ids to receiver names: the name in the binding, or else the name in the idempotency key."""
     names = {}
     for one in page.subscriptions:
         key = (page.keys or {}).get(one.subscription_id, "")
@@ -115,7 +115,7 @@ def _receivers(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
 
 
 def window_advice(subscription: Subscription) -> str | None:
-    """Return what to do if the window is too small for the three sets that a receiver can hold."""
+    """Return advice if the window is smaller than the three batches of deliveries that a receiver handles at once."""
     limits = Limits()
     if subscription.window >= 3 * limits.delivery_batch:
         return None

@@ -60,7 +60,7 @@ def make_event(
     task_version: int = 1,
     **members: object,
 ) -> Event:
-    """Return a new result event, of a new task unless `task_id` is given. Raises ValueError if there cannot be one.
+    """Return a new result event, of a new task unless `task_id` is given. Raises ValueError for invalid arguments.
 
     `result` is what a worker's handler returns. `members` are further members of the event, such as `key`, `labels`,
     `handler`, `retry_of` and `error_code`.

@@ -45,7 +45,7 @@ _WAITING: Final = sql(
 
 
 class TaskFailed(Exception):
-    """A task has not succeeded, and has no exception of its own that a test could get."""
+    """A task has not succeeded, and there is no exception of the task's own to raise in the test."""
 
 
 async def run_tasks(
@@ -107,7 +107,10 @@ def _handler_of(app: App, task: SubmitTask) -> RegisteredHandler:
 async def _run(
     handler: RegisteredHandler, task: SubmitTask, key: str, task_id: str, *, raise_errors: bool
 ) -> dict[str, object]:
-    """Make a task's attempts, and return the members of its result. A test compares these rules with Orbit's."""
+    """Run a task with its retries, and return the arguments of `make_event` that describe its outcome.
+
+    This repeats Orbit's rules for retries, so a test checks that the two agree.
+    """
     uncertain, most = False, task.retry.max_attempts
     for number in range(1, most + 1):
         context = TaskContext(

@@ -1,1 +1,1 @@
-"""What Django finds by its name."""
+"""Django searches a package with this name for an app's management commands."""

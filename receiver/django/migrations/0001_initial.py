@@ -8,7 +8,7 @@ from receiver.django.tables import create_tables
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # - Django ships no types
-    """Going back keeps the tables: without the inbox, a result that comes again would be handled twice."""
+    """Reversing this migration keeps the tables: without the inbox, a redelivered result would be handled twice."""
 
     initial = True
     atomic = False

@@ -8,7 +8,7 @@ from receiver.django.tables import create_tables
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # - Django ships no types
-    """Going back keeps the table, because tasks may still wait in it."""
+    """Reversing this migration keeps the table, because tasks may still wait in it."""
 
     atomic = False
     dependencies = (("receiver", "0001_initial"),)

@@ -8,7 +8,7 @@ from receiver.django.tables import create_tables
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # - Django ships no types
-    """Going back keeps the table, because a running receiver would take its removal for a restore."""
+    """Reversing this migration keeps the table, because a running receiver would take its removal for a restore."""
 
     atomic = False
     dependencies = (("receiver", "0002_outbox"),)

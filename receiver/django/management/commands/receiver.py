@@ -14,7 +14,7 @@ from receiver.settings import DSN_VARIABLE
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
-    """Passes its arguments on, and becomes that command's process."""
+    """Runs the command `receiver` in this process with the given arguments, and never returns to manage.py."""
 
     help = "Write Orbit's task results into this project's database, each exactly once."
 
