@@ -49,9 +49,9 @@ _log: Final = get_logger(__name__)
 
 
 def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
-    """Return the message with the side that failed, and the setting to check, if the error indicates one.
+    """Return an error's message for a person: whether the database or Orbit has failed, and which setting to check.
 
-    `variable` has the DSN of the database that was used.
+    `variable` names the environment variable with the DSN that was used.
     """
     if isinstance(error, DatabaseError):
         if error.errno == NO_SUCH_TABLE:

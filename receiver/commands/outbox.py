@@ -99,7 +99,7 @@ async def resubmit(settings: Settings) -> None:
 
 
 def members_of(entry: Entry) -> Members:
-    """Return what is printed of a row."""
+    """Return the fields that are printed for a row of the outbox."""
     values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
     del values["due_at"], values["chosen_queue_id"]
     return {name: word(value) for name, value in values.items() if value}

@@ -108,7 +108,7 @@ async def _prune(
 
 
 async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
-    """Return the number of removed rows, or None if nobody uses the outbox."""
+    """Delete the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
     async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as deleting:
         rows, remover = (Outbox(one, settings.credentials.queue_id) for one in (lane, deleting))
         if await rows.summary() is None:
@@ -125,7 +125,7 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
 
 
 async def _note_losses(client: OrbitClient, settings: Settings) -> None:
-    """Afterwards, an old event that a restore has lost would look like a pruned one."""
+    """Record lost events before a prune, because afterwards they could not be told from pruned ones."""
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
         for one in (await client.list_subscriptions()).subscriptions:
             if one.binding is not UNSET and one.binding.name == settings.consumer_name:

@@ -63,7 +63,7 @@ LATER: Final = (
     " receiver quarantine discard --cause discarded"
 )
 HELD_S: Final = 5
-"""Orbit cannot discard a delivery while a consumer has it. So a discard is repeated every second for this time."""
+"""For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
 
 _delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
 _cause: Final = click.option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
@@ -296,7 +296,10 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
 
 
 async def _note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
-    """Tell Orbit of events from before the subscription. The quarantine has their own ids in place of deliveries'."""
+    """Tell Orbit that these events from before the subscription are now stored.
+
+    They had no delivery, so the quarantine uses their event ids as delivery ids.
+    """
     for start in range(0, len(stored), READ_MAX):
         await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
 
@@ -304,7 +307,11 @@ async def _note_replayed(client: OrbitClient, subscription_id: str, stored: Sequ
 async def _redeliver(
     client: OrbitClient, subscription_id: str, attempts: int, wanted: Callable[[DeliveryRecord], bool]
 ) -> tuple[int, int]:
-    """Make failed deliveries due, and others that wait for the same cause. Count the waiting and the expired ones."""
+    """Have Orbit send the `wanted` failed deliveries again.
+
+    Return how many were waiting, and how many had expired. Orbit retries waiting deliveries by cause, so all others
+    with the same cause become due too. Expired deliveries get `attempts` new attempts.
+    """
     chosen = [one for one in await tried_deliveries(client, subscription_id) if wanted(one)]
     expired = [one.delivery_id for one in chosen if one.state is DeliveryState.EXPIRED]
     causes = {one.cause for one in chosen if one.cause and one.state is not DeliveryState.EXPIRED}
@@ -321,9 +328,10 @@ async def _grant(client: OrbitClient, delivery_ids: Sequence[str], attempts: int
 async def _discard_copies(
     client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Collection[str], cause: str | None
 ) -> list[str]:
-    """Discard the rows of failed deliveries, by id or by cause, and return these. Missing rows are made first.
+    """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids.
 
-    Orbit's discard alone would not do: it holds for one subscription, and is lost if Orbit is restored.
+    A delivery without a row in the quarantine gets one first. A discard in Orbit alone would not be enough: it holds
+    for one subscription, and is lost if Orbit is restored.
     """
     discarded = await rows.discarded()
     chosen = {
@@ -342,7 +350,7 @@ async def _discard_copies(
 
 
 async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: Sequence[str]) -> str | None:
-    """Discard deliveries whose rows are marked. Return what remains to do, if anything."""
+    """Discard in Orbit what the quarantine has already discarded. If that fails, return a message for the user."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             for pause_s in (0, *[1] * HELD_S):
@@ -360,7 +368,10 @@ async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: 
 async def _change_each(
     change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, done: ErrorCode | None = None
 ) -> list[str]:
-    """Change deliveries in Orbit. Return those whose state does not allow it. The error `done` is a success."""
+    """Call `change` for each delivery, and return the ids that Orbit refuses because of their state.
+
+    The error code `done` counts as success.
+    """
     refused = []
 
     async def one(delivery_id: str) -> None:
@@ -378,7 +389,7 @@ async def _change_each(
 
 
 async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, str]:
-    """Return the outcome, with a reason if the event is not stored."""
+    """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
     try:
         applied = await apply_again(store, rows, delivery_id)
     except (EventRefused, Undecided) as error:
@@ -402,7 +413,7 @@ def _unknown(delivery_id: str) -> str:
 
 
 def _members(entry: Entry) -> Members:
-    """Return the members without those that have no value."""
+    """Return the fields that are printed for a row of the quarantine, leaving out those that are None."""
     return {
         name: word(format_time(value) if isinstance(value, datetime) else str(value))
         for name, value in entry._asdict().items()

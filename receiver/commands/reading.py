@@ -46,7 +46,8 @@ EVENT_FIRST: Final = (
 )
 
 ID_IN_TEXT: Final = "event_id_in_text"
-"""This member is only shown if somebody has changed the id of the row, or has copied the row."""
+"""The field for the event id in the stored text. It is only shown if it differs from the row's id, because somebody has
+changed or copied the row."""
 
 T = TypeVar("T")
 
@@ -61,7 +62,7 @@ async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quaran
 async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: str) -> T | None:
     """Call `ask` with a client and the subscription, for a command that also works without Orbit and its settings.
 
-    If that fails, say `otherwise` with the reason, and return None.
+    If the call fails, print `otherwise` with the reason, and return None.
     """
     try:
         settings = await located(load_consume({name: value for name, value in os.environ.items() if name != VARIABLE}))
@@ -73,20 +74,23 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
 
 
 async def discards_of_orbit(delivery_ids: Collection[str]) -> set[str]:
-    """Return those of the deliveries that were discarded in Orbit. Their rows only say so if a receiver has run."""
+    """Return those of the deliveries that were discarded in Orbit.
+
+    The quarantine may not know this yet, because it takes a running receiver to copy Orbit's discards into it.
+    """
     unknown = "it is not known whether events were discarded in Orbit"
     found = await ask_orbit(partial(discarded_in_orbit, among=delivery_ids), unknown) if delivery_ids else None
     return found or set()
 
 
 async def with_discards(entries: list[Entry]) -> list[Entry]:
-    """Return the entries with the states that they have if discards in Orbit count too."""
+    """Return the entries, with the state DISCARDED for each open one whose delivery was discarded in Orbit."""
     discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is State.OPEN])
     return [one._replace(state=State.DISCARDED) if one.delivery_id in discarded else one for one in entries]
 
 
 def members_of(stored: StoredEvent) -> Members:
-    """Return the members of an event, with what the inbox knows about it. `event_id` is always that of the row."""
+    """Return the fields to print for a stored event. `event_id` comes from the row, not from the text."""
     event_id = word(stored.event_id)
     row = {
         "event_id": event_id,
@@ -101,12 +105,12 @@ def members_of(stored: StoredEvent) -> Members:
 
 
 def document(name: str, text: str) -> Members:
-    """Return stored JSON as a member, or its `damage`."""
+    """Return stored JSON as the field `name`, or the field `damage` if the JSON cannot be read."""
     return damage(name, text) or {name: msgspec.Raw(text.encode())}
 
 
 def damage(name: str, text: str, *, is_object: bool = False) -> Members:
-    """Return the member `damage` if a stored text cannot be read, and otherwise nothing."""
+    """Return the field `damage`, with the reason, if a stored text cannot be read. Otherwise, return no field."""
     data = text.encode()
     try:
         if isinstance(strict.parse(data, max_bytes=len(data)), dict) or not is_object:

@@ -157,14 +157,14 @@ async def _warn_of_dangers(
     if usual and usual != UNNAMED and not is_named(settings.handler, usual):
         _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
     earlier = (await names_of(lane, settings.scope, subscription)).others
-    # What this name has acknowledged and lost, the other one has lost too.
+    # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
     if source is not ReplaySource.ACKNOWLEDGED and (other := await mistakes.twin(lane, settings, earlier)):
         _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
         await mistakes.note(lane, settings, Kind.SAME_HANDLER, other)
 
 
 def _confirm(danger: str) -> None:
-    """Such a replay can be intended, so a script goes on. Only a person at a terminal is asked."""
+    """Warn of a danger, and ask at a terminal whether to go on. A script goes on, because it may intend this."""
     say(f"warning: {printable(danger)}")
     if not all(one is not None and one.isatty() for one in (sys.stdin, sys.stderr)):
         return

@@ -63,7 +63,7 @@ def read_located() -> ConsumeSettings:
 def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
     """Run the work of a command and return its result. If it fails, end the process with a message.
 
-    `variable` has the DSN of the database that the work uses.
+    `variable` names the environment variable with the DSN that the work uses, for the message.
     """
     try:
         separate_loops()
@@ -104,6 +104,6 @@ def fail(message: str, code: int) -> NoReturn:
 
 
 def clear_line() -> None:
-    """Remove the bar from its line before other output. The next step shows it again."""
+    """Erase the progress bar before other output. The bar's next update draws it again."""
     if sys.stderr is not None and sys.stderr.isatty():
         click.echo("\r\033[K", nl=False, err=True)

@@ -1,4 +1,4 @@
-"""The options with which a running receiver answers requests: for programs, and for people."""
+"""The options --http and --page, with which a running receiver serves its metrics and its web page."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ def serving_options(command: F) -> F:
 
 
 def page_of(address: Address | None) -> ServePage | None:
-    """Return what serves the page. Ends the process with 2 if it may not be served there, or the extra is missing."""
+    """Return the function that serves the web page, or None without an address.
+
+    Ends the process with 2 if the page may not be served at this address, or the extra `web` is not installed.
+    """
     if address is None:
         return None
     access = read_settings(lambda variables: read_access(address, variables, "RECEIVER_PAGE_TOKEN"))

@@ -135,7 +135,10 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
 
 
 async def _in_outbox(settings: Settings, key: str) -> Entry | None:
-    """Return the row with this key. If it was written with and without a queue, prefer one that is not submitted."""
+    """Return the outbox's row with this key, or None.
+
+    A key can have two rows, one with a queue and one without. Then prefer a row that is not submitted.
+    """
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         rows = await outbox.keyed(key)
@@ -169,7 +172,7 @@ async def _story(sent: Entry) -> Members:
 
 
 async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
-    """Find the results of a task that have failed, and say so."""
+    """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
     for one in await with_discards(await rows.about(task_id, key)):
         cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is State.DISCARDED else "")

@@ -52,7 +52,7 @@ COMPARE_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 SIGNS: Final = "signs"
-"""The database's answer has arguments for `problems` under this name. They are not printed as they are."""
+"""The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
 
 T = TypeVar("T")
 
@@ -114,7 +114,10 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
 
 
 async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[str, Any], list[Problem], list[str]]:
-    """Ask the running instance, the database and the platform. Return facts, problems, and who has not answered."""
+    """Ask the running receiver, the database and Orbit.
+
+    Return the fields to print, the problems, and a message for each check that got no answer.
+    """
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-status", only_reads=True) as lane,
@@ -178,7 +181,10 @@ async def answered(asking: Coroutine[Any, Any, T]) -> T | str:
 
 
 async def ask_instance(http: Address | None) -> dict[str, Any] | str:
-    """Ask a running receiver. The answer also has its CHECKS. Raises OSError and HTTPException."""
+    """Read a running receiver's /readyz and /metrics. Raises OSError and HTTPException.
+
+    Return the fields to print, with the readiness checks under the key CHECKS, or a message if it is no receiver.
+    """
     if http is None:
         return {}
     ready, page = [await asyncio.to_thread(_get, http, path) for path in ("/readyz", "/metrics")]
@@ -245,7 +251,10 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
 
 
 async def _missing(check: LossCheck, coverage: dict[str, Any]) -> dict[str, Any]:
-    """Compare now, so that the answer does not depend on a running receiver. `coverage` gets what Orbit has removed."""
+    """Run the loss check here, so that `status` does not depend on a running receiver.
+
+    Add to `coverage` up to when Orbit has removed events, and how many lost events are among them.
+    """
     try:
         async with asyncio.timeout(COMPARE_S):
             if until := await check.gone.removed_until():

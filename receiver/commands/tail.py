@@ -30,7 +30,10 @@ STOP_S: Final = 2.0
 
 
 class Tail:
-    """Finds new events. Several can be stored at the same time, so their times are not enough to find all."""
+    """Finds new events by comparing the newest ids between calls.
+
+    A time would not do as the position, because several events can be stored at the same time.
+    """
 
     def __init__(self, queries: Queries) -> None:
         self._queries = queries

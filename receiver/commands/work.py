@@ -115,7 +115,7 @@ def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
 async def _work(
     app: App, settings: ConsumeSettings, drain_s: float, http: Address | None, page: ServePage | None
 ) -> bool:
-    """Run both sides, and return whether they have drained completely."""
+    """Run the worker and the receiver, and return whether both have drained completely."""
     began = False
 
     async def find() -> None:
@@ -148,13 +148,19 @@ async def _work(
 
 
 def _late(signals: int) -> int:
-    """End the process although something still runs. Orbit decides about the attempts when their leases end."""
+    """Log that the drain was cut short, and return the exit code.
+
+    Orbit decides about the unfinished attempts when their leases end.
+    """
     _log.warning("stopped before the drain was complete", signals=signals)
     return FAILURE
 
 
 def _run_with_reload(drain_s: float) -> None:
-    """Run this command as a child, and replace that after each change. Django's own reloader would not drain it."""
+    """Run this command in a child process, and restart it when a Python file changes.
+
+    Django's own reloader would end the process without a drain.
+    """
     try:
         run_process = load_extra("watchfiles:run_process", "reload")
     except MissingExtra as error:

@@ -86,7 +86,8 @@ class DeliveryHandler:
                     for delivery, entry in zip(those, entries, strict=True):
                         self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
                         if isinstance(decision.error, HandlerFailed):
-                            # Failing events run last, so they come in a row even if the others were stored.
+                            # A failure is not new if another event was applied meanwhile. Failing events are tried
+                            # last, so they fail in a row even if the handler works for all others.
                             new = entry.epoch == 1 and self._tally.last_applied == applied
                             self._tally.handler_failed(decision.error.cause, new=new)
                     end(those, _ending(decision))
@@ -121,7 +122,7 @@ class DeliveryHandler:
         facts = _facts(error) | _about(entry)
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         if isinstance(decision, Release) and not decision.uses_attempt and not for_outage:
-            if decision.delay_s:  # without a delay, the event only had no turn
+            if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
                 facts["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
             log_each(__name__, "warning" if decision.delay_s else "debug", "event postponed", [row])
@@ -135,14 +136,17 @@ class DeliveryHandler:
         self._keep(delivery_id, entry.event, decision.outcome, error)
 
     def _adds_nothing(self, outcome: Outcome) -> bool:
-        """Whether this is an outage in which the log already has a line for an event that was not stored."""
+        """Whether to keep an UNAVAILABLE event out of the log, because this outage has already logged one.
+
+        The first call in an outage returns false, and remembers the outage.
+        """
         if outcome is not Outcome.UNAVAILABLE or not self._queue.health.outage:
             return False
         logged, self._logged_outage = self._logged_outage, self._queue.health.outages
         return logged == self._logged_outage
 
     def _count_attempt(self, attempt: int, budget: int) -> None:
-        """Count an event that was not stored by how often Orbit will deliver it again."""
+        """Record in the metrics how many attempts are left for an event that was not stored."""
         self._tally.attempts_left.add(max(0, budget - attempt))
         self._tally.last_attempts += attempt >= budget
 
@@ -166,7 +170,7 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
 
 
 def _ending(decision: Release | Pause) -> Exception:
-    """Return the exception with which the SDK does what was decided."""
+    """Return the exception that tells the SDK how to end the delivery: pause, retry later, or let the lease end."""
     if isinstance(decision, Pause):
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
@@ -196,7 +200,7 @@ def _facts(error: Exception) -> dict[str, Any]:
 
 
 def _about(entry: Entry) -> dict[str, str]:
-    """Return the key and the type of an event's task, by which people know it."""
+    """Return the key and the handler name of the event's task, as log fields by which people recognise the task."""
     return {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
 
 

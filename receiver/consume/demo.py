@@ -68,7 +68,7 @@ class Demo:
         s. Everything stays for inspection.
         """
         await check_at_start(self._lane)
-        # Its subscription is its own, so only the database can object.
+        # The demo's subscription is new and has no binding, so only the database can tell that there is a handler.
         if (await read_database(self._lane, self._settings)).handler:
             raise DemoFailed(
                 f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"

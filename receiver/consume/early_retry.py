@@ -36,13 +36,16 @@ if TYPE_CHECKING:
 
 EVERY_S: Final = 15.0
 CAUSES: Final = 16
-"""Of more causes than this, each round tries a random choice."""
+"""Each round tries at most this many causes. If there are more, it chooses at random."""
 
 _log: Final = get_logger(__name__)
 
 
 class EarlyRetry:
-    """The early tries of one receiver. An older node refuses its requests; it does not delay deliveries either."""
+    """Retries one receiver's failed events before their next attempt is due.
+
+    An older node refuses these requests. No harm is done, because it does not delay failed deliveries either.
+    """
 
     def __init__(
         self, client: OrbitClient, subscription_id: str, queue: InboxQueue, quarantine: Quarantine, tally: Tally
@@ -54,12 +57,18 @@ class EarlyRetry:
         self._tally = tally
 
     async def start(self) -> None:
-        """Make all failed events due. If Orbit does not answer, the rounds find a repair too. Safe to cancel."""
+        """Make all failed events due, because a restart may bring repaired code. Safe to cancel.
+
+        An error of Orbit is ignored, because `run` notices a repair too.
+        """
         with suppress(OrbitError):
             await self._make_due(None)
 
     async def run(self) -> Never:
-        """Try again and again. Safe to cancel."""
+        """Try one failed event of each cause every EVERY_S seconds, and copy Orbit's discards into the quarantine.
+
+        Safe to cancel.
+        """
         failing = True
         while True:
             await asyncio.sleep(EVERY_S)
@@ -67,7 +76,7 @@ class EarlyRetry:
                 # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
                 kept = await if_migrated(self._quarantine.open_ids())
                 failing = (failing or kept != set()) and await self._round()
-                if kept:  # copy Orbit's discards, for all who ask only the table
+                if kept:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
                     await self._quarantine.discard(*await discarded_in_orbit(self._client, self._subscription_id, kept))
             except (OrbitError, DatabaseError) as error:
                 if isinstance(error, OrbitError) and not error.temporary:  # other lines report an outage

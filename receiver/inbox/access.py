@@ -30,7 +30,7 @@ def sql(text: str) -> Statement:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Reads the rows of one consumer and queue. Raises NotCommitted after `tries`. Safe to cancel."""
+    """Reads the rows of one consumer and queue. Raises NotCommitted after at most `tries` tries. Safe to cancel."""
 
     lane: Lane | LanePool
     scope: Mapping[str, str]
@@ -56,7 +56,10 @@ class Rows:
 
 
 async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False) -> T:
-    """Repeat a call whose failure can pass. After an unconfirmed COMMIT, only if it is `idempotent`."""
+    """Make a call up to `tries` times, while it fails with a temporary error of the database.
+
+    After an unconfirmed COMMIT, the call is only repeated if it is `idempotent`.
+    """
     for _ in range(tries - 1):
         try:
             return await call()
@@ -68,7 +71,10 @@ async def again(call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float 
 
 
 async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
-    """Return None if a table of `receiver migrate` is missing or, with `or_denied`, the account may not use it."""
+    """Await `reading`, but return None if its table is missing, as it is before `receiver migrate`.
+
+    With `or_denied`, also return None if the account may not use the table.
+    """
     try:
         return await reading
     except (NotCommitted, StatementFailed) as error:

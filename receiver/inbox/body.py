@@ -20,7 +20,7 @@ _ADDED: Final = frozenset({"result_sha256", "kept_sha256"})
 
 
 class Body(Enum):
-    """What a stored text is, compared with the digest of the event that arrived."""
+    """Whether the stored text of an event is as it arrived, was pruned, or was changed in another way."""
 
     WHOLE = "whole"
     PRUNED = "pruned"

@@ -25,9 +25,9 @@ LARGEST_GROUP: Final = 256
 SHORTEST_TRY_S: Final = 0.5
 """If less than this is left of its lease, an event is not tried again."""
 CONNECTION_TRIES: Final = 3
-"""One lost connection does not mean that the server is down. So many in a row do."""
+"""A lost connection only begins an outage once the event has had this many tries. One loss does not prove an outage."""
 LONGEST_DELAY_S: Final = 4 * 3600.0
-"""With this limit, the default of ten attempts lasts nine and a half hours."""
+"""The longest wait between two attempts. With it, the default of ten attempts lasts nine and a half hours."""
 LONGEST_LOCK_DELAY_S: Final = 16.0
 
 _LOCK_NOWAIT: Final = 3572
@@ -36,7 +36,7 @@ _BACKOFF_S: Final = {
     Kind.UNCONFIRMED: (0.1, 2.0),  # the next try can come soon, because it waits for the old session's row lock
     Kind.RECONNECT: (0.1, 0.5),
 }
-"""The first and the longest wait after the failures that can be over a moment later."""
+"""The first and the longest wait between tries, for each kind of failure that can be over a moment later."""
 
 
 class QueueTimeout(NotCommitted):
@@ -46,9 +46,9 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    If a whole transaction has failed, `group` is the number of its events. If the handler was working on this
-    event at that moment, `suspect` is the number of events in that call. It is 0 if it was working on others, and None
-    if on none. `followed` is true if a later event of the same task waits behind this one.
+    If a whole transaction has failed, `group` is the number of its events. `suspect` says what the handler was doing at
+    that moment: it is the number of events in the running call if this event was among them, 0 if it was not, and None
+    if no call was running. `followed` is true if a later event of the same task waits in the queue.
     """
 
     verdict: Applied | Exception
@@ -58,7 +58,7 @@ class TryResult(NamedTuple):
 
     @property
     def shared(self) -> bool:
-        """Whether any one event of a group may be the cause, so that the failure does not count against any."""
+        """Whether a group has failed, and any one of its events may be the cause. The try then counts against none."""
         if self.group == 1 or isinstance(self.verdict, CommitUnconfirmed):
             return False
         if not isinstance(self.verdict, NotCommitted):
@@ -71,10 +71,11 @@ class RetryState:
     """What the tries for an event have shown so far."""
 
     deadline: float
-    """The end of its lease, or of its caller's patience, on the lease clock."""
+    """When the event's lease ends or, without a lease, when the caller stops waiting. A time of the lease clock."""
     attempt: int = 0
     epoch: int = 0
-    """Those of its delivery. They are 0 for an event that has no lease, and so cannot wait in Orbit."""
+    """`attempt` and `epoch` come from the event's delivery; the epoch numbers its leases. Both are 0 for an event
+    without a lease, which cannot wait in Orbit."""
     tries: int = 0
     started: bool = False
     """Whether any try has reached the database."""
@@ -82,10 +83,13 @@ class RetryState:
     """Whether any COMMIT got no answer. Later failures do not change this, because that COMMIT may have succeeded."""
     largest_group: int = LARGEST_GROUP
     short_try: bool = False
-    """Whether its call of the handler is interrupted as soon as it takes unusually long."""
+    """Whether the handler's call for this event is interrupted as soon as it takes unusually long."""
 
     def note(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
-        """Count a try, if the database has failed for this very event. Return that failure."""
+        """Count a try that ended with a database failure, and return the failure.
+
+        Return None, and count nothing, after any other result, a `shared` failure, or a timeout in the queue.
+        """
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
@@ -106,7 +110,10 @@ class Conditions(NamedTuple):
     jitter: float = 1.0
 
     def rule_out(self, state: RetryState) -> bool:
-        """Whether an event gets no further try. In an outage, only those go on that may have left something behind."""
+        """Whether a drain or an outage forbids another try of this event.
+
+        In an outage, only events that have already reached the database go on, because their try may have committed.
+        """
         return self.draining or (self.outage and not state.started)
 
 
@@ -133,7 +140,7 @@ class Release(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Release the event, and take no others until the database can be used again, so that they lose no attempts."""
+    """Release the event, and take no deliveries until the database works again, so that others lose no attempts."""
 
     outcome: Outcome
     error: CommitUnconfirmed | NotCommitted
@@ -166,11 +173,12 @@ def retry_delay(attempt: int) -> float:
 
 
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
-    """Whether the event waits for a row that somebody else has locked, and should do so in Orbit."""
+    """Whether the event is blocked by another transaction's lock, and should wait in Orbit instead of in the queue."""
     failure = result.verdict
     if not isinstance(failure, NotCommitted) or not (result.suspect == 1 or result.group == 1):
         return False
-    # An event in doubt may wait for its own earlier COMMIT. One that is followed would be overtaken while it is away.
+    # An event in doubt may be blocked by its own earlier COMMIT. And if a later event of the task waits in the queue, a
+    # release would let it overtake this event.
     if not state.epoch or state.in_doubt or result.followed:
         return False
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or (state.short_try and failure.reason == BUDGET_SPENT)
@@ -183,7 +191,7 @@ def _smaller_group(state: RetryState, result: TryResult) -> int:
     failure = result.verdict
     if isinstance(failure, NotCommitted) and (_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
         return result.group // 2
-    return 1  # each half would wait again for a row that is locked
+    return 1  # alone, because after halving, one half would wait for the locked row again
 
 
 def _after_database_failure(
@@ -215,7 +223,11 @@ def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Re
 
 
 def _kind(failure: NotCommitted) -> Kind:
-    """Return the kind of a group's failure. A trigger can raise any number for one event, as a handler's SQL can."""
+    """Return the kind of a group's failure.
+
+    An error number that seems to ask for backing off is classified again, like an error of the handler's SQL, because a
+    trigger can raise any number for a single event.
+    """
     if failure.kind is Kind.BACK_OFF and failure.errno is not None:
         return classify_application(failure.errno)
     return failure.kind

@@ -1,4 +1,4 @@
-"""The SQL of `receiver_inbox`, apart from the store's transaction. Tables of older receivers have no further index."""
+"""The SQL of `receiver_inbox`, apart from the store's transaction. Older tables have only the primary key."""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final
@@ -6,7 +6,8 @@ from typing import Final
 from receiver.inbox.access import sql
 from receiver.inbox.schema import TASK_OF_EVENT
 
-# The index by time begins with the scope too. With it, MySQL would sort the inbox for each page, or lock other rows.
+# The index by_time also begins with the scope. If MySQL chose it, it would sort the inbox for each page, or lock other
+# rows.
 _BY_ID: Final = "receiver_inbox FORCE INDEX (PRIMARY)"
 _THESE: Final = "WHERE $scope AND event_id IN ($event_ids) ORDER BY event_id"
 _NEXT: Final = "$scope AND event_id > $after ORDER BY event_id LIMIT $most"
@@ -32,10 +33,11 @@ SEEN_BETWEEN: Final = sql(
     f"{_SEEN} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first AND $last"
     " ORDER BY event_id LIMIT $most) AS found"
 )
-"""The stored ids, and the time and id of the newest row. One value costs the driver far less than a row for each."""
+"""Read the stored ids in a range as one text, and the time and id of the newest of these rows. One value costs the
+driver far less than a row for each id."""
 
 PAGE: Final = sql(f"SELECT {_ROW} FROM {_BY_ID} WHERE {_NEXT} LOCK IN SHARE MODE")
-"""This page waits for rows that are not committed yet, so it misses none that was stored before it began."""
+"""Read a page of events. The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
 SMALL_PAGE: Final = sql(f"SELECT {_SMALL_ROW} FROM {_BY_ID} WHERE {_NEXT}")
 TASK_PAGE: Final = sql(
     f"SELECT {_SMALL_ROW} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND {_NEXT}"
@@ -44,7 +46,8 @@ DUE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT}"
 )
-"""A page of ids with the size of each old event that has a result, or with `all` of every old one. Others get NULL."""
+"""Read a page of ids for a prune, each with the size of its event, or with NULL if there is nothing to prune. An event
+can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
 
 HOLD: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
 LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE")
@@ -85,4 +88,4 @@ KEYED: Final = sql(
     "SELECT /*+ MAX_EXECUTION_TIME(2000) INDEX(receiver_inbox by_key) */ event_id FROM receiver_inbox WHERE $scope"
     f" AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('$member')} ORDER BY accepted_at DESC LIMIT 200"
 )
-"""Find the newest events that may have a key."""
+"""Find the newest events with a given key. Only checksums are compared, so events with other keys can be among them."""

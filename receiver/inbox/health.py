@@ -4,7 +4,8 @@
         │                                     │ three times in a row
         └──the database cannot be used──▶  OUTAGE  ──the probe passes──▶ AVAILABLE
 
-COMMITs have a rule of their own, because a server that waits for a replica, a quorum or its disk does everything else.
+Unanswered COMMITs are counted separately, because a server whose COMMITs wait for a replica, a quorum or its disk still
+answers all other statements.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 DOUBTS: Final = 3
 IN_DOUBT_MAX: Final = 1000
 IDLE_S: Final = 30.0
-"""If no event was stored for so long, the database is asked whether it answers."""
+"""If no event was stored for this long, the receiver pings the database."""
 FIRST_PROBE_S: Final = 2.0
 LONGEST_PROBE_S: Final = 30.0
 
@@ -61,7 +62,7 @@ class Health:
         return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
 
     def failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Begin an outage. The first failure is logged, and stands for all that follow."""
+        """Begin an outage, unless one has begun already. Only the failure that begins it is logged."""
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
         if not self.outage:
@@ -94,7 +95,11 @@ class Health:
             self.in_doubt.pop(event_id, None)
 
     async def until_outage(self, ping: Callable[[], Awaitable[object]]) -> None:
-        """Wait for an outage. Without events, only a `ping` can notice it before the next one loses an attempt."""
+        """Wait until an outage begins.
+
+        While no events are stored, call `ping` now and then, so that an outage is noticed before it costs the next
+        event an attempt.
+        """
         while not self.outage:
             self._idle = True
             with suppress(TimeoutError):
@@ -107,7 +112,10 @@ class Health:
                 self.failed(error)
 
     async def until_available(self, probe: Callable[[Event | None, int], Awaitable[bool]]) -> None:
-        """End the outage when `probe` passes. It gets the last event in doubt, and the number of this probe."""
+        """Call `probe` with growing pauses until it returns true, and then end the outage.
+
+        `probe` gets the last event that was in doubt, if any, and the number of the probe.
+        """
         while True:
             await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
             self._probes += 1

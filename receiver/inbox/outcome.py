@@ -57,8 +57,8 @@ _ACKNOWLEDGED: Final = frozenset({Outcome.APPLIED, Outcome.STALE, Outcome.DUPLIC
 class Applied:
     """An event that is committed in the inbox.
 
-    `applied` is true if the transaction that recorded the event also updated the view. `duplicate` is true if this was
-    an earlier transaction.
+    `applied` is true if the transaction that recorded the event also updated the view. `duplicate` is true if an
+    earlier transaction had already recorded the event.
     """
 
     applied: bool
@@ -106,7 +106,7 @@ class EventConflict(EventRefused):
 
 
 class VersionConflict(EventRefused):
-    """The view of this task has this version from another event."""
+    """The task's view already has this task version, but from another event."""
 
     outcome = Outcome.VERSION_CONFLICT
 
@@ -121,7 +121,8 @@ class VersionConflict(EventRefused):
 
 
 REPAIR_HANDLER: Final = "repair your handler; if you change its code, restart the receiver"
-"""What to do after HandlerFailed. A running receiver has imported the old code."""
+"""The advice after HandlerFailed. Changed code needs a restart, because a running receiver has imported the old code.
+"""
 
 
 class HandlerFailed(EventRefused):
@@ -171,7 +172,11 @@ def meaning_of(signature: str) -> str:
 
 
 class Undecided(Exception):
-    """`outcome` is unconfirmed if a COMMIT got no answer, invalid if the database refuses values, else unavailable."""
+    """The database has not stored the event in time, or has not confirmed it.
+
+    `outcome` is UNCONFIRMED if a COMMIT got no answer, INVALID if the database refuses the values, and otherwise
+    UNAVAILABLE.
+    """
 
     def __init__(self, outcome: Outcome, failure: CommitUnconfirmed | NotCommitted) -> None:
         super().__init__(outcome, failure)
@@ -183,6 +188,6 @@ class Undecided(Exception):
 
 
 def facts_of(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
-    """Return what a line of the log says about a failure of the database."""
+    """Return the log fields that describe a failure of the database."""
     name = type(failure).__name__
     return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}

@@ -1,8 +1,8 @@
 """Read-only queries for people: single rows, the newest events, and the sizes of the tables.
 
 The tables of older receivers have no index by time. There, the newest and oldest events can only be found by reading
-everything. So the server ends these queries after two seconds, and `TooLarge` says what to do. What is asked again and
-again, for a page, is only asked if there is the index, or if there are few rows: see `Tables`.
+everything. So the server ends these queries after two seconds, and `TooLarge` says what to do. The web page repeats its
+queries, so it only runs them if the index exists or there are few rows: see `Tables.searchable`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ SIZES: Final = Statement(
 
 
 class TooLarge(Exception):
-    """The inbox has too many rows to find events by time without an index. The message has the statement for it."""
+    """The inbox has too many rows to search it without an index. The message has the CREATE INDEX statement."""
 
     def __str__(self) -> str:
         return f"the inbox is too large to search it by time; create an index: {event_sql.INDEX}"
@@ -100,7 +100,10 @@ class Queries:
         return _stored(found[0]) if found else None
 
     async def events(self, event_ids: Sequence[str]) -> list[StoredEvent]:
-        """Return those of the events that the inbox has, oldest first. Results are left out if MySQL can read them."""
+        """Return the stored events among these ids, oldest first, without their results.
+
+        An event keeps its result if MySQL cannot parse its text as JSON.
+        """
         return [_stored(row) for row in await self._rows.fetch(event_sql.WITHOUT_RESULTS, event_ids=list(event_ids))]
 
     async def view(self, task_id: str) -> View | None:
@@ -109,7 +112,10 @@ class Queries:
         return View(*found[0]) if found else None
 
     async def keyed(self, key: str) -> list[StoredEvent]:
-        """Return the events with a key, and perhaps a few others. Raises TooLarge instead of reading many rows."""
+        """Return the newest events with this key, and perhaps a few whose key has the same checksum.
+
+        Raises TooLarge instead of reading many rows.
+        """
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
         if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > FEW:
             raise TooLarge
@@ -121,7 +127,7 @@ class Queries:
         return [event_id for (event_id,) in await self._search(event_sql.NEWEST, count=count)]
 
     async def older(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
-        """Return the events that were stored last before this position, newest first. Raises TooLarge."""
+        """Return the `count` events before the position (`at`, `event_id`), newest first. Raises TooLarge."""
         found = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
         return (await self.events([event_id for (event_id,) in found]))[::-1]
 
@@ -158,7 +164,7 @@ class Queries:
 
 @contextmanager
 def _too_large() -> Iterator[None]:
-    """Raise TooLarge if the server has ended a query because of its time."""
+    """Raise TooLarge if the server has ended a query at its time limit."""
     try:
         yield
     except DatabaseError as error:

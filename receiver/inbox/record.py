@@ -9,7 +9,7 @@ from receiver.inbox.outcome import InvalidEvent
 
 
 class Record(NamedTuple):
-    """One event and its rows: the parameters of the two statements."""
+    """An event, with the values for its row in the inbox and for its task's view."""
 
     event: Event
     event_id: str

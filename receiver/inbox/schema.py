@@ -171,7 +171,7 @@ PLATFORM_TABLES: Final = frozenset(
         "tasks",
     }
 )
-"""A database with all of these tables is a platform's. An application may well have some of these names."""
+"""A database with all of these tables is Orbit's own. An application's database may well have some of the names."""
 
 
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
@@ -180,7 +180,7 @@ def include_name(name: str | None, type_: str, _parent_names: object = None, /) 
 
 
 def outbox_advice(error: BaseException) -> str:
-    """Return what a driver's error means if it comes from the INSERT into the outbox, and otherwise an empty text."""
+    """Return advice for a driver's error from the INSERT into the outbox, or an empty text for any other error."""
     match error.args:
         case (1048, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: give each task its own key"

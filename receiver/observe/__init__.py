@@ -1,1 +1,1 @@
-"""What people and monitoring see of a receiver: metrics, problems and the page. Nothing here changes a row."""
+"""What people and monitoring see of a receiver: metrics, problems and the page. Only `mistakes` writes rows."""

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import Quarantine
 
 AGAIN: Final = 3
-"""From this attempt on, it is no coincidence that an event is not acknowledged."""
+"""An event that is still not acknowledged in this attempt is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
 """The cause of a delivery whose event a person has discarded in the quarantine, but not yet in Orbit."""
@@ -35,9 +35,9 @@ _WAITING: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
 class Backlog(NamedTuple):
     """The state of a subscription.
 
-    `behind_s` is the age of the oldest delivery that is not acknowledged, and `overdue_s` the longest time that one has
-    waited for a receiver. `again` has the events that were sent at least AGAIN times without a cause. `capped` has the
-    states with more deliveries than were counted.
+    `behind_s` is the age of the oldest PENDING or LEASED delivery, and `overdue_s` the longest time that one has waited
+    for a receiver. `again` has the events that were sent at least AGAIN times, although no receiver has reported the
+    cause of a failure. `capped` has the states with more deliveries than were counted.
 
     `failing` counts the failed deliveries by cause, and `given_up` the EXPIRED ones among them. Those that expired
     without a cause are under None. `uncounted` says why there can be more.
@@ -66,7 +66,10 @@ class Backlog(NamedTuple):
 
 
 async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> Backlog:
-    """Ask Orbit, and the quarantine for its discards if it answers. Raises OrbitError. Safe to cancel."""
+    """Read the subscription's backlog from Orbit. Raises OrbitError. Safe to cancel.
+
+    Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
+    """
     subscription = await client.get_subscription(subscription_id)
     first = {state: await client.list_deliveries(subscription_id, state=state, limit=PAGE) for state in _WAITING}
     waiting = [one for page in first.values() for one in page.deliveries]
@@ -104,7 +107,10 @@ def cause_of(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None
 
 
 def _overdue_s(delivery: DeliveryRecord) -> float:
-    """After a failure, a delivery is meant to wait. It only waits for a receiver from when it is PENDING again."""
+    """Return for how many seconds a delivery has waited for a receiver.
+
+    The delay after a failure is intended, so a failed delivery only counts from when it is PENDING again.
+    """
     if delivery.cause is UNSET:
         return _age_s(delivery.created_at)
     return _age_s(delivery.updated_at) if delivery.state is DeliveryState.PENDING else 0.0

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class NoKeyIndex(TooLarge):
-    """Neither the inbox nor Orbit can look up a key. The argument is Orbit's error."""
+    """The inbox is too large to search by key without an index, and asking Orbit failed. The argument is that error."""
 
     def __str__(self) -> str:
         return (
@@ -39,7 +39,7 @@ class FailedResult(NamedTuple):
 
 
 class Told(msgspec.Struct):
-    """What a list shows of an event. The text may be damaged, so everything can be missing."""
+    """The fields of a stored event that are displayed. Each has a default, because the stored text may be damaged."""
 
     event_id: str = ""
     state: str = "unreadable"
@@ -80,9 +80,9 @@ async def by_key(queries: Queries, client: OrbitClient, key: str) -> list[Stored
 async def failed_in_orbit(
     client: OrbitClient, subscription_id: str, task_id: str | None, key: str | None
 ) -> list[FailedResult]:
-    """Find the failed results of a task, or else of a key, which needs tasks:read. Raises OrbitError. Safe to cancel.
+    """Ask Orbit for the failed results of a task, or without `task_id` of a key. A key needs tasks:read.
 
-    Orbit knows all of them, while the quarantine only has the first thousand.
+    Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
     if not (failures := await unless_older(client.list_failures(subscription_id))) or not failures.causes:
         return []

@@ -53,7 +53,10 @@ class Recorded(NamedTuple):
 
 
 async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) -> Never:
-    """Write mistakes as they are made, in transactions of their own: that of the event may fail. Safe to cancel."""
+    """Write mistakes to `receiver_state` as they are made. Safe to cancel.
+
+    This uses separate transactions, because the transaction of the event may roll back.
+    """
     unwritten: dict[Mistake, str] = {}
     while True:
         if not unwritten:
@@ -72,8 +75,9 @@ async def record(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) 
 async def note_handler(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]) -> None:
     """Remember with which handler the receiver is configured, before events are stored.
 
-    Record a mistake at a name's first start if another name has the same handler, and when a handler is back after the
-    name has run without one. Both can be intended, so they are not refused. Raises NotCommitted. Safe to cancel.
+    Record a mistake in two cases: a receiver name starts for the first time while another name has the same handler, or
+    a handler is set again after the receiver has run without one. Both can be intended, so they are not refused. Raises
+    NotCommitted. Safe to cancel.
     """
     name, before = settings.handler_name, await usual_handler(lane, settings)
     if (before or "") == name or await state.usable(lane) is not None:
@@ -104,7 +108,10 @@ async def twin(lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[st
 
 
 async def note(lane: Lane, settings: ConsumeSettings, kind: Kind, *others: str) -> None:
-    """Record a mistake in the configuration, also for the receivers in `others`: nobody watches a mistyped name."""
+    """Log and record a mistake in the configuration, under this receiver's name and the names in `others`.
+
+    This receiver's name may be mistyped, and then nobody reads its status.
+    """
     mistake = Mistake(kind, settings.handler_name)
     _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
 

@@ -16,9 +16,10 @@ class Reviews(NamedTuple):
 
 
 async def count_reviews(client: OrbitClient, within_s: float) -> Reviews | None:
-    """Ask Orbit. Return None if it does not tell. Safe to cancel.
+    """Count the tasks that need review, or return None if Orbit does not answer in time or refuses. Safe to cancel.
 
-    A receiver works without tasks:read and with an older node, and other questions report an outage.
+    A failure is no problem here: a receiver works without tasks:read and with an older node, and other checks report an
+    outage.
     """
     try:
         async with asyncio.timeout(within_s):

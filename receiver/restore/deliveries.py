@@ -19,11 +19,14 @@ if TYPE_CHECKING:
 PAGE: Final = 200
 """At most this many deliveries are read at a time."""
 IDS: Final = 100
-"""Orbit takes at most this many ids in one question."""
+"""Orbit takes at most this many ids in one request."""
 
 
 async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
-    """Return all that were sent, and are neither acknowledged nor discarded. Raises OrbitError. Safe to cancel."""
+    """Return the deliveries that were sent at least once, and are neither acknowledged nor discarded.
+
+    Raises OrbitError. Safe to cancel.
+    """
     found: dict[str, DeliveryRecord] = {}
     # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
     for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.PENDING, DeliveryState.EXPIRED):
@@ -66,7 +69,7 @@ async def delivery_pages(
 
 
 async def frozen(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
-    """Yield those of the events that Orbit has and that are valid. Raises OrbitError. Safe to cancel."""
+    """Read events from Orbit by id, skipping missing and invalid ones. Raises OrbitError. Safe to cancel."""
     while event_ids:
         texts = (await client.read_events(subscription_id, list(event_ids[:PAGE]))).texts
         event_ids = event_ids[len(texts) :]

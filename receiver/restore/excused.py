@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class Excuses(NamedTuple):
-    """What the database says of some events, under the receiver's name and its earlier ones."""
+    """The reasons why events need not be stored: they are stored already, discarded, or pruned.
+
+    This covers the receiver's current name and its earlier ones.
+    """
 
     stored: set[str]
     discarded: set[str]
@@ -37,7 +40,10 @@ class Excuses(NamedTuple):
 async def read_excuses(
     lanes: Lane | LanePool, scope: Mapping[str, str], earlier_names: Sequence[str], event_ids: Collection[str]
 ) -> Excuses:
-    """Raises NotCommitted. Safe to cancel."""
+    """Find out which of these events are stored or discarded, and up to when tasks were pruned.
+
+    Raises NotCommitted. Safe to cancel.
+    """
     scopes = [{**scope, "consumer_name": name} for name in (scope["consumer_name"], *earlier_names)]
     stored: set[str] = set()
     discarded: set[str] = set()

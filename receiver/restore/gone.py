@@ -1,8 +1,8 @@
 """Find lost events that no replay can bring back, because Orbit's retention has removed them too.
 
-Orbit keeps the ids of the last acknowledged events that it has removed. A database that went back to before any removed
-event lacks the last ones. Those ids are replaced in time, so what was once found missing is noted in `receiver_state`,
-until it is stored or a person dismisses it.
+Orbit keeps the ids of the last acknowledged events that it has removed. If the database went back to before any removed
+event, it also lacks these last ones, so comparing them is enough. Orbit replaces the ids as it removes more, so an
+event that was once found missing is noted in `receiver_state`, until it is stored or a person dismisses it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 MOST: Final = 500
-"""So many ids of each kind fit into the note. One is enough to report a loss."""
+"""The note holds at most this many missing ids, and twice as many dismissed ones. One id is enough to report a loss."""
 
 
 class _Note(msgspec.Struct, frozen=True):
@@ -39,7 +39,10 @@ class _Note(msgspec.Struct, frozen=True):
 
 
 class Gone:
-    """The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat."""
+    """Finds the acknowledged events of one subscription that neither the inbox nor Orbit has.
+
+    The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
+    """
 
     def __init__(
         self, client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
@@ -51,34 +54,41 @@ class Gone:
         self._name = f"lost:{subscription_id}"
 
     async def find(self) -> list[str]:
-        """Return the ids of such events. There can be more."""
+        """Return the ids of lost events that Orbit has removed too. More may be lost than Orbit can name."""
         return (await self._compare())[1]
 
     async def note(self, missing: Sequence[str] = ()) -> list[str]:
-        """Like `find`, but remember them, and also events that are `missing` while Orbit still has them."""
+        """Like `find`, but also record the ids in `receiver_state`.
+
+        `missing` has lost events that Orbit still has. They are recorded too, in case Orbit removes them before a
+        replay.
+        """
         before, gone, kept = await self._compare()
         await self._save(before, _Note(tuple(dict.fromkeys([*gone, *kept, *missing]))[:MOST], before.dismissed))
         return gone
 
     async def dismiss(self) -> list[str]:
-        """Like `find`, but stop reporting them."""
+        """Like `find`, but also record the events as dismissed, so that they are not reported again."""
         before, gone, kept = await self._compare()
         await self._save(before, _Note(tuple(kept), (*gone, *before.dismissed)[: 2 * MOST]))
         return gone
 
     async def removed_until(self) -> str | None:
-        """Return up to when Orbit has removed finished tasks, whose events nothing can be compared with."""
+        """Return the time up to which Orbit's retention has removed finished tasks, or None.
+
+        The inbox cannot be compared with Orbit for their events.
+        """
         page = await unless_older(self._client.list_replay(self._subscription_id, task_id="0" * 32))
         return None if page is None else page.removed_until or None
 
     async def _compare(self) -> tuple[_Note, list[str], list[str]]:
-        """Return the note, and of the events that are not stored those that Orbit lacks, and those that it has."""
+        """Return the stored note, the lost events that Orbit has removed, and the lost events that it still has."""
         note = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_S)) or _Note()
         removed = await unless_older(self._client.list_removed(self._subscription_id))
         times: dict[str, datetime | None] = {
             one.event_id: parse_time(one.occurred_at, "occurred_at") for one in (removed.entries if removed else ())
         }
-        # A prune is no excuse for an event that was known to be missing.
+        # An event that was noted as missing gets no time, so that a later prune cannot hide its loss.
         times |= dict.fromkeys(note.missing)
         if not times:
             return note, [], []
@@ -97,5 +107,5 @@ class Gone:
 
     async def _write(self, before: _Note, note: _Note, transaction: Transaction) -> None:
         stored = await state.setdefault(transaction, self._scope, self._name, "{}")
-        if msgspec.json.decode(stored, type=_Note) == before:  # otherwise, another process has just looked
+        if msgspec.json.decode(stored, type=_Note) == before:  # otherwise, another process has just changed it
             await state.write(transaction, self._scope, self._name, msgspec.json.encode(note).decode())

@@ -1,4 +1,4 @@
-"""What a running receiver does around each loss check: raise the fence before it, and replay what it has missed."""
+"""What a running receiver does around each loss check: advance the fence before it, and replay lost events after it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ _log: Final = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """`consistent` tells whether the inbox and the views fit each other. The methods are safe to cancel."""
+    """The steps that `LossWatch` runs before a check and after a loss. The methods are safe to cancel.
+
+    `consistent` tells whether the inbox and the views agree.
+    """
 
     client: OrbitClient
     lanes: LanePool
@@ -36,7 +39,10 @@ class Recovery:
     consistent: Callable[[], Awaitable[bool]]
 
     async def before_check(self) -> None:
-        """Raise the fence, and pause if no event would be admitted. Without events, nothing else would notice that."""
+        """Advance the fence, and pause the receiver if a restore or a change of its name or handler forbids storing.
+
+        An idle receiver would not notice this otherwise, because it runs no transaction that stores events.
+        """
         try:
             await self.fence.advance(self.lanes)
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_S)
@@ -45,12 +51,13 @@ class Recovery:
             raise
 
     async def replay_missing(self) -> None:
-        """Store all that was acknowledged and is not stored, unless a restore is still running."""
+        """Replay all events that were acknowledged and are not stored, unless a restore is still running."""
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
         await self.fence.advance(self.lanes)
         if self.fence.went_back:
-            # There is no handler, or that would have raised. So the rows of our two tables tell when both are back.
+            # With a handler, `advance` would have raised. Without one, only the inbox and the views matter, and the
+            # restore counts as over when they agree.
             if not await self.consistent():
                 todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
                 _log.warning("replay waits for a restore", todo=todo)

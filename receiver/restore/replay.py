@@ -1,7 +1,8 @@
 """Read frozen events from Orbit, and store those that the inbox lacks as if they had just arrived.
 
-Orbit first lists ids, so stored results never cross the network. Skipping these only saves work: for every other event
-the store decides, also if a receiver stores it at the same moment. No position is kept; the next run finds the rest.
+Orbit first lists ids, so stored results never cross the network. Skipping stored events only saves work: the store
+still recognises a duplicate, also if a receiver stores the event at the same moment. No position is kept; the next run
+finds the rest.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 
 FIRST_READ: Final = 64
 PATIENCE_S: Final = 30.0
-"""So long one request or one event is tried again."""
+"""How long a request to Orbit, or the storing of an event, is retried."""
 
 _log: Final = get_logger(__name__)
 
@@ -85,19 +86,19 @@ class ReplayRefused(Exception):
 
 @asynccontextmanager
 async def replaying(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
-    """Open connections of its own, so that a receiver's deliveries do not wait behind a replay."""
+    """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
     pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
-        pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of those
+        pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of `lanes`
         InboxQueue(Store(lanes, **admission.for_store), settings.transactions) as queue,
     ):
         yield Replay(client, settings, queue, aside, admission.earlier_names)
 
 
 class Replay:
-    """Replays events of one subscription. Refused ones go into the quarantine, and the rest goes on.
+    """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
 
     The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
@@ -141,9 +142,10 @@ class Replay:
         dry_run: bool,
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """Replay from the `first` page on. The steps of `progress` add up to about its `total`."""
+        """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
         if not dry_run and selection.source is ReplaySource.EARLIER and await usable(self._aside) is not None:
-            # No delivery keeps `prune --tasks` from removing these, and it could not record that it has.
+            # These events have no delivery that keeps `prune --tasks` from removing them. Without the table, the prune
+            # could not record that, and the next replay would store them again.
             raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
@@ -179,7 +181,8 @@ class Replay:
     async def note_earlier(self, selection: Selection) -> bool:
         """Tell Orbit which events from before the subscription are stored, so that a restore cannot hide their loss.
 
-        Call it last, because they then count as subscribed. Return false if Orbit is too old for this.
+        Call this after the replay, because Orbit then lists these events as the subscription's own, and no longer as
+        earlier ones. Return false if Orbit is too old for this.
         """
         after = None
         while True:
@@ -230,7 +233,7 @@ class Replay:
                 left = await self._store_set(left)
 
     async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
-        """Store or refuse events. Return those that only waited behind others."""
+        """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
         deadline, left = lease_clock.now() + PATIENCE_S, []
         entries = [Entry(event=event, position=place, deadline=deadline) for place, (_, event) in enumerate(events)]
         async with aclosing(self._queue.put(entries)) as decisions:

@@ -20,17 +20,18 @@ if TYPE_CHECKING:
 
 EVERY_S: Final = 10.0
 START_S: Final = 3.0
-"""The start waits so long for the first check. That of a large inbox goes on beside the deliveries."""
+"""How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
 RETRY_MOST_S: Final = 600.0
 
 _log: Final = get_logger(__name__)
 
 
 class LossWatch:
-    """Repeats the loss check. `before` begins each round, and can end it with an exception. `repair` replays.
+    """Repeats the loss check, and calls `repair`, if there is one, to replay the missing events.
 
-    `missing` is the least number of acknowledged events that are not stored, or None before the first check. `gone` is
-    the least number of those that Orbit has removed too.
+    `before` runs at the start of each round, and can end the round with an exception. At least `missing` acknowledged
+    events that Orbit still has are not stored; it is None before the first check. At least `gone` events are lost for
+    good, because Orbit has removed them.
     """
 
     def __init__(
@@ -71,7 +72,7 @@ class LossWatch:
                 await self._round()
                 said = None
             except NodeTooOld:
-                pass  # the start has said so, and the node may be upgraded
+                pass  # the receiver has logged this at its start, and the node may be upgraded later
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
                 reason = str(error) if isinstance(error, DatabaseError | OrbitError) else type(error).__name__
                 if type(error) is not said:
@@ -84,7 +85,7 @@ class LossWatch:
         if self._before is not None:
             await self._before()
         if not self._usable and await state.usable(self._lanes) is not None:
-            return  # the start has said so
+            return  # the receiver has logged this at its start
         self._usable = True
         await self._compare()
         self._checked.set()

@@ -15,15 +15,15 @@ if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
 
 MARGIN: Final = timedelta(hours=1)
-"""The clocks of the two databases may differ by so much."""
+"""The times of a Horizon are moved back by this much, because the clocks of the two databases may differ."""
 
 
 class Horizon(NamedTuple):
     """What Orbit can still deliver to any subscription of the queue.
 
-    `pending` is the time of the oldest event that nobody has acknowledged yet and that Orbit delivers by itself.
-    `given` are the events that a consumer has now, or that a person can have delivered again. `oldest` is the time of
-    the oldest event that Orbit has at all. Times are None if there is no such event.
+    `pending` is the time of the oldest PENDING delivery. `given` has the events of LEASED deliveries, which a consumer
+    has now, and of EXPIRED ones, which a person can have sent again. `oldest` is the time of the oldest delivery in any
+    state. A time is None if there is no such delivery.
     """
 
     pending: datetime | None
@@ -32,10 +32,10 @@ class Horizon(NamedTuple):
 
 
 async def read_horizon(client: OrbitClient) -> Horizon:
-    """Ask for all subscriptions of the application on its queue. Safe to cancel.
+    """Read the horizon of all subscriptions that the application has on its queue. Safe to cancel.
 
-    Raises OrbitError, and RepairRefused without any subscription: the events then came through those of another
-    application, and only that can ask about them.
+    Raises OrbitError, and RepairRefused if the application has no subscription. The stored events then came through
+    another application's subscription, which these credentials cannot see.
     """
     subscriptions = (await client.list_subscriptions()).subscriptions
     if not subscriptions:

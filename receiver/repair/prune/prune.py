@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 PAGE: Final = 1000
 BATCH: Final = 100
 BATCH_BYTES: Final = 1024 * 1024
-"""A transaction has at most so many events, and so much text unless it has only one."""
+"""A transaction prunes at most BATCH events and BATCH_BYTES of text. A larger event gets a transaction of its own."""
 
 _TIMES: Final = LaneTimes(statement_s=60.0)
 _TRIES: Final = 10
@@ -73,10 +73,10 @@ _task_of: Final = msgspec.json.Decoder(_TaskOf)
 class Pruner:
     """Removes what is old from the rows of one consumer and queue. Use it as a context.
 
-    `progress` is called with the number of rows that were looked at. All methods raise RepairRefused, NotCommitted and
+    `progress` is called with the number of rows that were read. All methods raise RepairRefused, NotCommitted and
     CommitUnconfirmed. They are safe to cancel and to repeat.
 
-    `state_dsn` is an account that may write `receiver_state`, because the one that deletes need not have INSERT.
+    `state_dsn` is an account that may write `receiver_state`, because the account of `dsn` need not have INSERT.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Pruner:
         await asyncio.gather(self._lane.close(), self._state.close())
 
     async def before(self, older_than: timedelta, horizon: datetime | None) -> datetime:
-        """Return the time so long ago by the clock of the database, but not after `horizon`. Both are in UTC."""
+        """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
         ((now,),) = await self._rows.fetch(event_sql.NOW)
         found: datetime = now - older_than
         return found if horizon is None else min(found, horizon.replace(tzinfo=None))
@@ -113,7 +113,7 @@ class Pruner:
         return bool(await self._rows.fetch(event_sql.ANY))
 
     async def results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> Pruned:
-        """Remove the results of events that were stored before this time, except some events."""
+        """Remove the results of events that were stored before this time, except the events in `without`."""
         pruned = Pruned()
         async for event_ids in self._batches(before, without, every=False):
             work = partial(self._shorten, event_ids=event_ids, dry_run=dry_run)
@@ -137,10 +137,12 @@ class Pruner:
     async def tasks(self, before: datetime, *, dry_run: bool) -> Pruned:
         """Remove all rows of tasks that have not changed since this time. The account needs the privilege DELETE.
 
-        After a task with several events, another pass is needed. With `dry_run`, the number is that of the first pass.
+        A task's last event can only go after its others, so passes repeat until one removes nothing. With `dry_run`,
+        only the first pass is counted.
 
-        Tasks with a refused event that waits for a person stay, because that is compared with what is stored. Refused
-        events that were stored later go with their task. Otherwise, they would seem to wait, and could be stored twice.
+        A task stays while a refused event of it waits for a person, who must compare that event with the stored ones.
+        If a refused event was stored later, its row in the quarantine is removed with the task. Otherwise, the event
+        would seem to wait again, and could be stored twice.
         """
         pruned = Pruned()
         self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
@@ -175,7 +177,7 @@ class Pruner:
         removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
         if not dry_run:
             if removal.events and self._has_state:
-                # This commits first, so a replay never sees the rows gone without it.
+                # The time of the prune commits first, so a replay never takes the removed events for lost ones.
                 note = partial(state.note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
                 await self._state.run(note, budget_s=_TIMES.statement_s)
             for task_id, count in removal.counts.items():
@@ -189,7 +191,10 @@ class Pruner:
         return Pruned(len(removal.events), 0, len(removal.views))
 
     async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
-        """Find events that are due, in groups for one transaction each."""
+        """Yield the ids of old events, in batches for one transaction each.
+
+        With `every`, also of those without a result.
+        """
         async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
             batch: list[str] = []
             size_bytes = 0

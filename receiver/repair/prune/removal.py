@@ -38,13 +38,14 @@ class Removal(NamedTuple):
 
 
 def removable(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
-    """Decide about some old events. `views` has the views of their tasks."""
+    """Return which of these old events and their views can be deleted now. `views` has the views by task id."""
     removal = Removal([], [], {})
     last: list[OldEvent] = []
     for event in events:
         view = views.get(event.task_id)
         if view is None:
-            # An event that was never applied has no effect without its view. Any other one is damage, for `verify`.
+            # Without a view, a stale event can go. An applied event without a view is damage, and stays so that
+            # `verify` finds it.
             if not event.applied:
                 removal.events.append(event.event_id)
         elif view.old and view.last_event_id == event.event_id:

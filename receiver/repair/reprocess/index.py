@@ -1,7 +1,8 @@
-"""The inbox by subject, which its own key cannot give. It is in a temporary SQLite file, so memory stays flat.
+"""An index of the inbox by subject, which MySQL's table lacks. It is a temporary SQLite file, to save memory.
 
-The subject of an event is its key, which a task shares with its manual retries. Without a key, it is the task. Subjects
-have their turn in the order in which their last due events were stored.
+The subject of an event is its key, which a task shares with its manual retries. Without a key, it is the task. An event
+is due if it was stored before the run began. Subjects are processed in the order in which their last due events were
+stored. A subject's turn is its sort key in this order.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Index:
-    """Has ids and keys, but no results. The system removes its file however the process ends."""
+    """The ids and subjects of events, without results. The system removes the file however the process ends."""
 
     def __init__(self) -> None:
         self._db = sqlite3.connect("")
@@ -36,7 +37,7 @@ class Index:
         self._db.close()
 
     def add(self, event: Event, *, due: datetime | None) -> None:
-        """Note an event. If it was stored before the run began, `due` is when."""
+        """Add an event. `due` is when it was stored, or None if that was after the run began."""
         # A handler gets the events of one transaction in the order of their tasks.
         place = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
@@ -45,7 +46,10 @@ class Index:
         )
 
     def arrange(self, *, by_time: bool) -> None:
-        """Give each subject with a due event its turn. Runs that 0.2.0 has begun go by the subject's name."""
+        """Give a turn to each subject with a due event.
+
+        Without `by_time`, turns are in the order of the subjects' names, which a run that 0.2.0 has begun must keep.
+        """
         self._db.execute(
             "INSERT INTO turns SELECT CASE WHEN ? THEN MAX(due) || ' ' ELSE '' END || subject, subject FROM events"
             " WHERE due IS NOT NULL GROUP BY subject",
@@ -53,17 +57,20 @@ class Index:
         )
 
     def unknown(self, event_ids: Iterable[str]) -> list[str]:
-        """Return those that were not added."""
+        """Return the ids that are not in the index."""
         known = "SELECT 1 FROM events WHERE event_id = ?"
         return [one for one in event_ids if not self._db.execute(known, (one,)).fetchone()]
 
     def count(self, after: str) -> int:
-        """Return how many due events the later subjects have."""
+        """Return the number of due events in the turns after `after`."""
         later = "SELECT COUNT(due) FROM turns JOIN events USING (subject) WHERE turn > ?"
         return int(self._db.execute(later, (after,)).fetchone()[0])
 
     def batch(self, after: str, subjects: int, size: int) -> dict[str, dict[str, bool]]:
-        """Return the next turns until a limit is reached, each with the ids of its events and whether they are due."""
+        """Return the turns after `after`, each with the ids of its events and whether they are due.
+
+        The batch ends after `subjects` turns, or when the texts of its events reach `size`.
+        """
         following = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
         batch = {}
         for turn, subject in self._db.execute(following, (after, subjects)).fetchall():
@@ -75,7 +82,10 @@ class Index:
         return batch
 
     def continued_elsewhere(self, event: Event) -> bool:
-        """Whether a newer result has another subject, because only one of the two comes from a node that sends keys."""
+        """Whether a newer result of the event's task, or of a manual retry of it, is filed under another subject.
+
+        This happens if only one of the two events has a key, because older nodes send none.
+        """
         found = self._db.execute(
             "SELECT 1 FROM events WHERE subject <> :subject"
             " AND (task_id = :task AND version > :version OR retry_of = :task)",
@@ -85,7 +95,10 @@ class Index:
 
 
 def overtakes(new: Iterable[Event], called: Iterable[Event]) -> bool:
-    """Whether a new event is of the subject or the task of a called one, or of a manual retry of its task."""
+    """Whether any `new` event supersedes an event for which the function was `called`.
+
+    It does if it has the same subject or task, or belongs to a manual retry of that task.
+    """
     names = {name for event in called for name in (_subject(event), event.task_id)}
     return any(not names.isdisjoint((_subject(event), event.task_id, event.retry_of)) for event in new)
 

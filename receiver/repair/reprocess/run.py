@@ -1,7 +1,7 @@
-"""The transactions of a run.
+"""The transactions of a run of `receiver reprocess`.
 
-Each locks the run's position, calls the function for the next subjects, and moves the position. So the next one also
-settles an unconfirmed COMMIT, and processes with the same run take turns.
+Each transaction locks the run's position, calls the function for the next subjects (see `index`), and moves the
+position. So the next transaction also settles an unconfirmed COMMIT, and processes with the same run take turns.
 
 All events of a subject are in one transaction, so nobody sees an old result. After the calls, the user's rows are
 locked. A live receiver either writes them after our COMMIT, or has committed already. Then its event is in the inbox,
@@ -42,14 +42,14 @@ T = TypeVar("T")
 
 BUDGET_S: Final = 60.0
 _CALLS_S: Final = 0.5
-"""After so long, a transaction takes no further subject, because live receivers may wait for its locks."""
+"""Once its calls have taken this long, a transaction takes no further subject, as receivers may wait for its locks."""
 _SUBJECTS: Final = 1000
 _BATCH_SIZE: Final = 4 * 1024 * 1024
 _PAGE: Final = 100
 _TRIES: Final = 12
 _READ_TRIES: Final = 30
 _INSERT_TAKES: Final = timedelta(seconds=CALL_S)
-"""A row exists, committed or not, at most so long after its `accepted_at`."""
+"""The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
 
 
 class _Overtaken(Exception):
@@ -68,7 +68,8 @@ class _Stored(NamedTuple):
 class Position(msgspec.Struct):
     """How far a run is, with the counts of all its processes. This is stored in `receiver_state`.
 
-    `after` is the last turn that is done. `twice` counts processed events that a receiver has stored during the run.
+    `after` is the turn of the last subject that is done. `twice` counts processed events that were stored during the
+    run, so that the receiver's handler has had them too.
     """
 
     begun: datetime
@@ -87,9 +88,10 @@ class Position(msgspec.Struct):
 
 
 class Run:
-    """Call `begin`, `read_inbox`, and then `step` until the position is finished.
+    """One named run of a function over the stored events.
 
-    They raise RepairRefused, HandlerFailed and DatabaseError, and are safe to cancel.
+    Call `begin`, `read_inbox`, and then `step` until the position is finished. These methods raise RepairRefused,
+    HandlerFailed and DatabaseError, and are safe to cancel.
     """
 
     def __init__(self, lane: Lane, index: Index, scope: dict[str, str], name: str, handler: Handler) -> None:
@@ -132,7 +134,7 @@ class Run:
         self._index.arrange(by_time=position.by_time)
 
     async def step(self) -> Position:
-        """Commit the next subjects."""
+        """Call the function for the next subjects in one transaction, and return the new position."""
 
         async def attempt() -> Position:
             calls = Calls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
@@ -144,7 +146,8 @@ class Run:
         position = await self._lock(tx)
         if position.finished:
             return position
-        # Now it holds no lock of the user, so it can wait for receivers. Later looks need not go back as far.
+        # The transaction has locked none of the user's rows yet, so it can wait for receivers without a deadlock. Later
+        # queries then need not go back as far.
         ((now,),) = await tx.fetch(event_sql.NOW)
         await self._new_events(tx, event_sql.ALL_SINCE)
         self._since = max(self._begun, now - _INSERT_TAKES)
@@ -177,7 +180,7 @@ class Run:
         return position
 
     async def _new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
-        """Add the events that receivers have stored since the last look to the index, and return them."""
+        """Find the stored events that the index does not have yet, add them to it, and return them."""
         rows = await tx.fetch(recent, {**self._scope, "since": self._since})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE):
@@ -187,7 +190,7 @@ class Run:
         return events
 
     async def _read(self, tx: Transaction, event_ids: list[str]) -> dict[str, _Stored]:
-        """Return the rows of events. Of one that is stored under several names, return a row that was applied."""
+        """Return the rows of events. If an event is stored under several receiver names, prefer an applied row."""
         found: dict[str, _Stored] = {}
         for scope in self._scopes:
             if rest := [one for one in event_ids if one not in found or not found[one].applied]:
@@ -202,7 +205,7 @@ class Run:
             raise RepairRefused(f"the row {self._name} of receiver_state was removed or changed") from None
 
     async def _again(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat after a conflict or a short outage, with fewer subjects, which conflict less."""
+        """Repeat `call` after a conflict or a short outage. Halve the number of subjects, to make conflicts rarer."""
         failures = 0
         while True:
             try:
@@ -218,9 +221,10 @@ class Run:
 
 
 def _to_call(history: Iterable[_Stored]) -> list[Event]:
-    """Return the events, oldest first, that a live handler gets too.
+    """Return the events of one subject that the function gets: the applied ones, oldest first.
 
-    A pruned result cannot be written again. So nothing before it is either, which would take its place.
+    A pruned event has no result to pass. The events before it are left out too, because their older results would
+    overwrite what the handler wrote for the pruned event.
     """
     # Within a task the version decides, even if Orbit's clock went back.
     latest: dict[str, datetime] = {}

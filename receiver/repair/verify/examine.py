@@ -35,36 +35,36 @@ _BITS: Final = (1 << 64) - 1
 
 
 class Balance:
-    """Finds out in 2 MB of memory whether two tables fit: what one adds for a key, the other must take away.
+    """Compares counts by key between two tables, in 2 MB of memory: one table adds, and the other subtracts.
 
-    Each key has a place, which it shares with others, and a number of its own. This number is added to the place or
-    taken away. So a place is 0 if all its keys fit. Otherwise, it is 0 only by an accident with a chance of about 1 in
-    2 ** 46.
+    The keys share a fixed number of buckets. Adding a key adds its hash to the sum of its bucket. So the sum is 0 if
+    the counts of all keys in the bucket agree. Otherwise, it is 0 only by accident, with a chance of about 1 in 2 **
+    46.
     """
 
     def __init__(self) -> None:
         self._sums = array("Q", bytes(8 * PLACES))
 
     def add(self, key: str, times: int) -> None:
-        """Add the key so many times, or take it away."""
+        """Add `times` to the count of the key. A negative number subtracts."""
         number = hash(key)
         place = number % PLACES
         self._sums[place] = (self._sums[place] + times * (number | 1)) & _BITS
 
     def fits(self, key: str) -> bool:
-        """Return whether this key and all others with its place fit."""
+        """Return whether the counts of this key, and of all others in its bucket, are 0."""
         return not self._sums[hash(key) % PLACES]
 
     def all_fit(self) -> bool:
-        """Return whether all keys fit."""
+        """Return whether the counts of all keys are 0."""
         return not any(self._sums)
 
 
 async def examine(reader: Reader, scope: Scope, *, counted: int = COUNTED) -> AsyncGenerator[list[Fault]]:
-    """Find all problems of one scope. The faults of one list are about rows that were read together.
+    """Find all problems of one scope. Yield them in lists, one for each set of rows that was read together.
 
-    Both tables are read once, and for each event its view. Only views that do not seem to fit are read again, with what
-    belongs to them. Raises NotCommitted.
+    Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
+    events. Raises NotCommitted.
     """
     events, last = Balance(), Balance()
     async for page in reader.each_view(scope):
@@ -97,7 +97,7 @@ async def consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None)
 async def _again(
     reader: Reader, scope: Scope, events: Balance, last: Balance, counted: int
 ) -> AsyncIterator[list[Fault]]:
-    """Look for the last event of each view that can lack it, and count the events where the number can be wrong."""
+    """Check the views that the two balances cast doubt on: is the last event stored, and is the count right?"""
     pages = reader.each_view(scope, again=True)
     while True:
         several: dict[str, View] = {}
@@ -125,7 +125,7 @@ async def _again(
 
 
 async def _still(reader: Reader, scope: Scope, faults: list[Fault]) -> list[Fault]:
-    """Leave out events without a view that are gone meanwhile."""
+    """Drop each VIEW_MISSING fault whose event is gone too, because a prune has removed both meanwhile."""
     missing = {fault.event_id for fault in faults if fault.problem is Problem.VIEW_MISSING and fault.event_id}
     gone = missing - await reader.recorded(scope, missing)
     return [fault for fault in faults if fault.event_id not in gone]

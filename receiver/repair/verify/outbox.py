@@ -23,7 +23,7 @@ _DENIED: Final = "tasks of the outbox have no result yet, and asking whether Orb
 async def lost_tasks(
     client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]]
 ) -> AsyncIterator[list[Fault]]:
-    """Find the submitted tasks that will never have a result. Each list has those of one page.
+    """Find the submitted tasks that have no stored result and that Orbit does not have. Yield them page by page.
 
     A task that Orbit's retention may have removed is not lost. Raises OrbitError and NotCommitted. Safe to cancel.
     """
@@ -42,7 +42,7 @@ async def lost_tasks(
 
 
 async def _refusal(client: OrbitClient, entry: Entry) -> str | None:
-    """Return None if Orbit has the task, and otherwise the code with which it refuses to show it."""
+    """Return None if Orbit has the task, and otherwise its error code: NOT_FOUND or PERMISSION_DENIED."""
     try:
         await client.get_task(entry.task_id or "")
     except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back

@@ -23,7 +23,8 @@ _DETAILS: Final = {
     DeliveryState.ACKED: "the event was acknowledged, but the inbox does not have it; run: receiver replay --missing",
     DeliveryState.EXPIRED: "the delivery has no attempts left, and the inbox does not have the event",
 }
-"""Orbit still delivers the others by itself."""
+"""The states in which a delivery's missing event is a problem, with the text for each. Orbit still sends PENDING and
+LEASED deliveries by itself, and DISCARDED ones are not wanted."""
 
 _ID: Final = re.compile("[0-9a-f]{32}")
 
@@ -31,7 +32,7 @@ _ID: Final = re.compile("[0-9a-f]{32}")
 async def compare(
     client: OrbitClient, subscription_id: str, reader: Reader, scope: Scope, check: LossCheck
 ) -> AsyncIterator[list[Fault]]:
-    """Find events that are not stored, then views that disagree with Orbit. Each list has those of one page.
+    """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
     Events that a person has discarded or pruned need not be stored. A page of deliveries is read before the inbox, so
     an event that is stored meanwhile causes no finding. Raises OrbitError and NotCommitted.

@@ -29,15 +29,15 @@ LARGE: Final = 16 * 1024
 """Events with more bytes than this are read one by one. So a page has at most 8 MiB."""
 
 _TIMES: Final = LaneTimes(statement_s=60.0)
-"""A page with many large events that are not in the memory of the server takes a while."""
+"""The time limit is long, because a page with many large events is slow if the server must read it from disk."""
 _TRIES: Final = 5
 
 
 class Reader:
     """Reads both tables. With `task_id`, only the rows of this task are returned.
 
-    `events` and `views` count the rows that were read. `progress` is called with the number of new ones. All methods
-    raise NotCommitted, after a few tries if the failure can pass. Safe to cancel.
+    `events` and `views` count the rows that were read, and `progress` is called with each increase. All methods raise
+    NotCommitted, after a few tries if the failure is temporary. Safe to cancel.
     """
 
     def __init__(self, dsn: DSN, *, task_id: str | None = None, allowance: Allowance | None = None) -> None:
@@ -54,7 +54,7 @@ class Reader:
         await self._lane.close()
 
     async def size(self) -> int:
-        """Return the approximate number of rows in both tables."""
+        """Return the approximate number of rows in the inbox, the views and the quarantine together."""
         return sum(rows or 0 for _, rows, _ in await self._rows().fetch(SIZES))
 
     async def scopes(self) -> list[Scope]:
@@ -70,7 +70,11 @@ class Reader:
         return [QuarantinedIds(*row) for row in rows or ()]
 
     async def each_event(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[Stored]]:
-        """Read the inbox. Events that are stored meanwhile may be missing. With `again`, the rows do not count."""
+        """Yield the inbox page by page.
+
+        Events that are stored meanwhile may be missing. With `again`, for a second pass, the rows are not added to
+        `events` and `progress`.
+        """
         inbox = self._rows(scope)
         if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
             pages = inbox.pages(event_sql.TASK_PAGE, PAGE, large=LARGE, task_id=self._task_id)
@@ -90,7 +94,7 @@ class Reader:
         return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
     async def each_view(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
-        """Read the views. With `again`, the rows do not count."""
+        """Yield the views page by page. With `again`, the rows are not added to `views` and `progress`."""
         if self._task_id is not None:
             yield list((await self.views_of(scope, [self._task_id])).values())
             return
@@ -101,9 +105,9 @@ class Reader:
             yield [View(*row) for row in rows]
 
     async def views_with_event(self, scope: Scope, task_ids: Collection[str]) -> list[tuple[View, bool | None]]:
-        """Return these views, each with whether its last event is one of this task. None: the inbox does not have it.
+        """Return the views of these tasks, each with whether its last event belongs to the same task.
 
-        Both tables are seen in one state.
+        That value is None if the inbox does not have the event. One SELECT reads both tables, so it sees one snapshot.
         """
         rows = await self._rows(scope).fetch(view_sql.WITH_EVENTS, task_ids=list(task_ids))
         return [(View(*row[:-1]), None if row[-1] is None else bool(row[-1])) for row in rows]

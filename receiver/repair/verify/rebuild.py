@@ -2,7 +2,7 @@
 
 The changes of one page are one transaction. Like that of a receiver, it first locks rows of the inbox and then rows of
 the views, each in the order of their keys, so the two do not deadlock. If a receiver has changed one of the rows since
-they were read, nothing of the page is changed, and the next pass looks again.
+they were read, nothing of the page is changed, and the next pass reads them again.
 
 A view whose last event is not in the inbox is never set back, because the inbox may be what is incomplete. For the same
 reason, a view stays as it is while a conflicting or invalid event of its task waits for a person. An event whose
@@ -55,7 +55,7 @@ async def rebuild(
             able = [fault for fault in faults if repairable(fault)]
             refused = await reader.refused(scope) if able and not include_refused else []
             chosen = [fault for fault in able if not contested(fault, refused)]
-            left += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(able)  # its view is right
+            left += sum(fault.problem is not Problem.TWO_ENDS for fault in faults) - len(able)  # needs no repair
             left_out |= {fault.task_id for fault in able if fault.task_id is not None and contested(fault, refused)}
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
@@ -71,8 +71,8 @@ async def rebuild(
 async def _repair(lane: Lane, scope: Scope, faults: Sequence[Fault], *, first: bool) -> int:
     """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
 
-    The first pass only uses events that were applied before. If the views are lost, these give the same views again.
-    Others are only newer than a view if this was wrong when they arrived.
+    The first pass only uses events that are marked as applied, so that lost views come back as they were. An event that
+    is marked as stale can only be newer than its view if the view was wrong when the event arrived.
     """
     wrong: dict[str, Stored] = {}
     miscounted: dict[str, Fault] = {}
@@ -98,7 +98,10 @@ def _version(stored: Stored) -> int:
 
 
 async def _run(lane: Lane, work: Callable[[Transaction], Awaitable[int]]) -> int:
-    """Run a transaction. Return the number of changes, or 0 if a receiver was faster."""
+    """Run a transaction, and return the number of changes.
+
+    Return 0 if a receiver has changed a row meanwhile, or after a temporary failure. The next pass tries again.
+    """
     try:
         return await lane.run(work, budget_s=CALL_S)
     except _Changed:

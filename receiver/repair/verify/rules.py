@@ -49,11 +49,11 @@ class Problem(StrEnum):
     VIEW_DIFFERS = "view_differs"
     """A view differs from Orbit's copy of its event."""
     TWO_ENDS = "two_ends"
-    """A task that had ended has a later result, so Orbit went back and the handler has had both."""
+    """A task that had ended got a later result, because Orbit's database was restored. The handler has had both."""
     TASK_LOST = "task_lost"
     """The outbox has a task as submitted, but it has no result, and Orbit does not have it."""
     NOT_COMPARED = "not_compared"
-    """Orbit cannot tell what the inbox should have, and there is reason to ask."""
+    """A comparison with Orbit was impossible: the node is too old, has removed lost events, or denies tasks:read."""
 
 
 _ENDS: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
@@ -61,7 +61,7 @@ _ENDS: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
 REPAIRABLE: Final = frozenset(
     {Problem.APPLIED_WRONG, Problem.VIEW_MISSING, Problem.VIEW_OLD, Problem.VIEW_WRONG, Problem.COUNT_WRONG}
 )
-"""Problems of views for which the inbox has what is needed to repair them."""
+"""The problems that `receiver rebuild-view` can repair from the inbox."""
 
 
 class Scope(NamedTuple):
@@ -72,7 +72,10 @@ class Scope(NamedTuple):
 
 
 class QuarantinedIds(NamedTuple):
-    """The ids of an event of the quarantine that waits for a person. The last one is that of the stored event."""
+    """The ids of a refused event that waits for a person.
+
+    `recorded_event_id` is the stored event that it conflicts with, if any.
+    """
 
     delivery_id: str
     reason: str
@@ -134,7 +137,8 @@ class Content(Struct, frozen=True):
 class Stored(NamedTuple):
     """A row of the inbox. `content` is None if the text is not a result event with the key of the row.
 
-    `pruned` is true if `receiver prune` has removed the result. `id_in_text` is only set if it is not that of the row.
+    `pruned` is true if `receiver prune` has removed the result. `id_in_text` is the event id in the text, and is only
+    set if it differs from the row's `event_id`.
     """
 
     event_id: str
@@ -186,7 +190,7 @@ def read_stored(scope: Scope, event_id: str, text: str, sha256: str, applied: in
 def repairable(fault: Fault) -> bool:
     """Return whether the inbox has what is needed to repair a view.
 
-    Without its result, an event can only repair a view that still has this result.
+    A pruned event has no result to write, so it can only repair a view that still has the right result.
     """
     if fault.problem not in REPAIRABLE:
         return False
@@ -199,8 +203,8 @@ def repairable(fault: Fault) -> bool:
 def contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
     """Return whether a refused event contradicts what the inbox has, so that a view must not be written from it.
 
-    If somebody changes a stored event together with its digest, the row looks right. Then the view still has the right
-    state, and so has the refused event, which Orbit has sent again.
+    If somebody changes a stored event together with its digest, the row looks right. The original event is then refused
+    as a conflict when Orbit sends it again. A rebuild would overwrite the right view with the changed event.
     """
     return any(
         (fault.task_id is not None and fault.task_id == one.task_id)
