@@ -18,6 +18,7 @@ from orbit.cli.pages import PAGE, every
 from orbit.cli.run import Failed, say
 from orbit.cli.selection import Selection
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, Task, TaskState, TaskSummary
 from orbit.sdk.http.waiting import patiently
 from orbit.terminal.printer import Printer
@@ -101,6 +102,8 @@ async def carry_out(client: OrbitClient, change: Change, plan: Plan, out: Printe
         say(f"{uncertain} of them may already have had their effect, which can then happen twice")
     for reason, number in plan.skipped.items():
         say(f"skipped {number}: {reason}")
+    if plan.skipped and not total:
+        say(f"nothing to {change.verb}: every task that was found is skipped")
     counts = {f"would_{change.verb}": total} if dry_run else await _change_all(client, change, plan.tasks)
     out(msgspec.Raw(msgspec.json.encode(counts | {"skipped": plan.skipped.total()})))
 
@@ -119,11 +122,17 @@ async def _change_all(client: OrbitClient, change: Change, task_ids: Collection[
         counts[outcome] += 1
         shown(1)
 
+    def say_how_far() -> None:
+        # A call that has no answer yet may have changed its task too.
+        done = f"at least {sum(counts.values())} of {len(task_ids)} tasks"
+        say(f"stopped after {done}; to go on, run the same command again, which is safe")
+
     try:
-        with progress(change.verb, len(task_ids)) as shown:
+        # A signal ends the process without an exception.
+        with undone_by_signal(say_how_far), progress(change.verb, len(task_ids)) as shown:
             await _for_each(task_ids, change_one)
     except (OrbitError, asyncio.CancelledError):
-        say(f"stopped after {sum(counts.values())} of {len(task_ids)} tasks; to go on, run the same command again")
+        say_how_far()
         raise
     return counts
 

@@ -14,9 +14,10 @@ from msgspec import UNSET
 from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
 from orbit.cli.pages import every
-from orbit.cli.run import F, key_option, operation_key, print_answer, run
+from orbit.cli.run import F, key_option, operation_key, print_answer, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
 from orbit.cli.watch import TASK_FIRST
+from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import OrbitClient, Resolution, ResolveTask, Task, TaskState, TaskSummary, new_operation_key
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
@@ -86,16 +87,30 @@ class _Targets:
             raise click.UsageError("--key is only for one task; a command for several is safe to repeat without it")
         states = usual if self.state is None else (TaskState(self.state.upper()),)
         if self.cause is not None and not set(states).intersection(RETRIABLE):
-            raise click.UsageError("tasks that wait or run have no cause; select them with --handler or --since")
+            raise click.UsageError(
+                "tasks that wait or run have no cause; select them with --handler or --since,"
+                " or give --state NEEDS_REVIEW"
+            )
 
         async def work(client: OrbitClient) -> None:
-            if self.everything:
-                plan = await plan_all(client, change, states, Selection(self.handler, self.cause, self.since))
-            else:
-                plan = await plan_named(client, change, self.task_ids)
+            with undone_by_signal(lambda: say("stopped before any task was changed; it is safe to repeat the command")):
+                if self.everything:
+                    plan = await plan_all(client, change, states, Selection(self.handler, self.cause, self.since))
+                else:
+                    plan = await plan_named(client, change, self.task_ids)
+            if self.everything and self.state is None and not plan.tasks:
+                say(_other_states(change, usual))
             await carry_out(client, change, plan, Printer(as_json), dry_run=self.dry_run)
 
         run(work)
+
+
+def _other_states(change: Change, usual: Sequence[TaskState]) -> str:
+    """Return the hint for a command that has found nothing to change in its usual states."""
+    searched = f"only tasks in the state {' or '.join(state.value for state in usual)} were searched"
+    if others := [f"--state {state.value}" for state in change.states if state not in usual]:
+        return f"{searched}; for others, add {' or '.join(others)}"
+    return f"{searched}, because you cannot {change.verb} others, such as FAILED ones"
 
 
 @click.command(epilog=examples("orbit task cancel TASK_ID", "orbit task cancel --all --handler mail.send --dry-run"))
@@ -235,7 +250,7 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
     def skip(task: TaskSummary) -> str | None:
         if was_retried(task):
             return _RETRIED
-        return "retries of other tasks; to retry them too, add --again" if task.retry_of and not again else None
+        return "retries that did not succeed; to retry them, add --again" if task.retry_of and not again else None
 
     change = Change(
         verb="retry",

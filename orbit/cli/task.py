@@ -5,19 +5,21 @@ from __future__ import annotations
 from typing import Final
 
 import click
+from msgspec import UNSET
 
 from orbit.cli.pages import every
 from orbit.cli.repair import cancel, resolve, retry
 from orbit.cli.run import (
     Failed,
-    print_answer,
     run,
     say,
 )
+from orbit.cli.selection import RETRIABLE
 from orbit.cli.submit import submit
 from orbit.cli.task_list import list_tasks
 from orbit.cli.watch import EVENT_FIRST, TASK_FIRST, show_result_option, watch
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.json.values import parse_time
 from orbit.sdk import (
     HTTPError,
     OrbitClient,
@@ -31,6 +33,7 @@ from orbit.terminal.printer import Printer, json_option
 _EVENT_FIRST: Final = ("record", *EVENT_FIRST)
 _AUDIT_FIRST: Final = ("record", "at", "action", "actor")
 _ATTEMPT_FIRST: Final = ("record", "epoch", "state", "outcome", "error_code", "retryable", "decision", "attempt_id")
+_ATTEMPT_COLUMNS: Final = ("record", "epoch", "state", "outcome", "cause")
 
 
 @click.group()
@@ -54,16 +57,18 @@ def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bo
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
 
-    async def read(client: OrbitClient) -> Task:
+    async def work(client: OrbitClient) -> None:
         found = task_id
         if key is not None:
             async for page in every(lambda place: client.find_tasks(key, after=place)):
                 found = page.tasks[-1].task_id if page.tasks else found
         if found is None:
             raise Failed(f"there is no task with the key {key}")
-        return await client.get_task(found)
+        current = await client.get_task(found)
+        given = shown(members(current), first=TASK_FIRST, documents=documents)
+        Printer(as_json).members(given | await _cause(client, current))
 
-    print_answer(Printer(as_json, TASK_FIRST, documents), read)
+    run(work)
 
 
 @task.command(epilog=examples("orbit task history TASK_ID --show-result"))
@@ -75,13 +80,13 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
     """Show the attempts, events and manual changes of a task.
 
     The first member of each line is `record`: attempt, evidence (a report that came too late), event, or audit (a
-    manual change; needs the permission tasks:manage).
+    manual change; needs the permission tasks:manage). The last attempt has the task's `cause` if it has led to it.
     """
     results = {"result"} if show_result else set()
     out = Printer(as_json)
 
     async def work(client: OrbitClient) -> None:
-        await _attempts(client, task_id, out, results)
+        await _attempts(client, task_id, Printer(as_json, columns=_ATTEMPT_COLUMNS), results)
         await _events(client, task_id, out, results)
         try:
             await _audit(client, task_id, out, {"evidence"} if show_evidence else set())
@@ -93,11 +98,35 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
     run(work)
 
 
+async def _cause(client: OrbitClient, current: Task) -> Members:
+    """Return the member `cause` of a task, or no member. A node only tells the cause in a list. Safe to cancel."""
+    if current.state not in RETRIABLE or current.error_code is UNSET:
+        return {}
+    since = parse_time(current.updated_at, "updated_at")
+    try:
+        async for page in every(lambda place: client.list_tasks(current.state, after=place, since=since)):
+            for listed in page.tasks:
+                if listed.updated_at != current.updated_at:  # the list is in this order, so the task has changed
+                    return {}
+                if listed.task_id == current.task_id:
+                    return {"cause": word(listed.cause)} if listed.cause else {}
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node refuses `since`, and knows no causes
+            raise
+    return {}
+
+
 async def _attempts(client: OrbitClient, task_id: str, out: Printer, documents: set[str]) -> None:
     with out.table():
         async for page in every(lambda place: client.list_attempts(task_id, after=place)):
             for attempt in page.attempts:
-                out.members(_record("attempt", members(attempt), _ATTEMPT_FIRST, documents))
+                given = members(attempt)
+                if attempt.error_code and attempt is page.attempts[-1] and page.next is UNSET:
+                    current = await client.get_task(task_id)
+                    # The task's cause can also come from a later attempt, or from a person's decision.
+                    if (current.attempt_count, current.error_code) == (int(attempt.epoch), attempt.error_code):
+                        given |= await _cause(client, current)
+                out.members(_record("attempt", given, _ATTEMPT_FIRST, documents))
                 for late in attempt.evidence:
                     named = {"attempt_id": word(attempt.attempt_id)} | members(late)
                     out.members(_record("evidence", named, ("record", "attempt_id"), documents))

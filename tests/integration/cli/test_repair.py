@@ -4,20 +4,24 @@ import asyncio
 import json
 import re
 import shlex
+import signal
 from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
 
+from orbit.cli.bulk import AT_ONCE
 from orbit.protocol.worker.attempt import Outcome
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.platform.rows import rows
 from tests.support.processes.forked_shell import ForkedShell
 from tests.support.processes.shell import Shell
+from tests.support.processes.waiting import until
 from tests.support.wire.worker_client import report
 
 KEY_ERROR, OTHER_LINE, TIMEOUT = "KeyError at it's/a b.py:14", "KeyError at shop.py:140", "TimeoutError at shop.py:9"
+GO_ON = "to go on, run the same command again, which is safe"
 RETRY_ALL = ("task", "retry", "--all")
 RESOLVE_ALL = ("task", "resolve", "--all", "--outcome", "cancelled", "--evidence", "ticket 1")
 
@@ -136,6 +140,20 @@ async def test_each_suggested_command_retries_the_tasks_that_were_counted(orbit,
     assert (await orbit("task", "list", "--causes", "--open")).lines() == []
 
 
+async def test_a_task_and_its_last_attempt_end_with_the_cause(orbit, floor):
+    _, task_id, _ = await failed(floor, KEY_ERROR, TIMEOUT, OTHER_LINE)
+    for command in ("show", "history"):
+        done = await orbit("task", command, task_id, "--show-result")
+        assert done.out.splitlines()[0].endswith(f' cause="{TIMEOUT}"')
+    assert TIMEOUT in (await orbit.in_terminal(80, "task", "history", task_id))[1]
+
+
+async def test_a_command_that_finds_nothing_says_which_states_it_has_left_out(orbit, floor):
+    await failed(floor, KEY_ERROR, outcome=Outcome.FAILED)
+    assert "add --state FAILED or --state CANCELLED" in (await orbit(*RETRY_ALL, "--cause", "KeyError")).err
+    assert "cannot resolve others, such as FAILED" in (await orbit(*RESOLVE_ALL, "--cause", "KeyError")).err
+
+
 async def test_a_dry_run_counts_and_changes_nothing(orbit, floor, node, api):
     await failed(floor, KEY_ERROR, OTHER_LINE, TIMEOUT)
     done = await orbit(*RETRY_ALL, "--cause", "KeyError", "--dry-run")
@@ -153,7 +171,8 @@ async def test_a_retry_that_has_failed_is_only_retried_on_request(orbit, floor, 
 
     repeated = await orbit(*RETRY_ALL)
     assert repeated.out == "retried=0 changed_meanwhile=0 skipped=2\n"
-    assert "skipped 1: retries of other tasks; to retry them too, add --again" in repeated.err
+    assert "skipped 1: retries that did not succeed; to retry them, add --again" in repeated.err
+    assert repeated.err.endswith("nothing to retry: every task that was found is skipped\n")
     await orbit(*RETRY_ALL, "--again")
     assert await retries(node, api) == Counter([first, second])
 
@@ -216,8 +235,38 @@ async def test_an_outage_stops_the_command(through, floor):
     async with through(away) as orbit:
         done = await orbit(*RETRY_ALL)
     assert (done.code, done.out) == (1, "")
-    assert "stopped after 0 of 10 tasks; to go on, run the same command again\nerror: HTTP 503" in done.err
+    assert f"stopped after at least 0 of 10 tasks; {GO_ON}\nerror: HTTP 503" in done.err
     assert 0 < len(refused) < 10
+
+
+@pytest.mark.parametrize(
+    ("answered", "says"),
+    [
+        (0, "stopped before any task was changed; it is safe to repeat the command"),
+        (2, f"stopped after at least 1 of {AT_ONCE + 1} tasks; {GO_ON}"),
+    ],
+    ids=["while it collects", "while it changes"],
+)
+async def test_a_signal_is_answered_with_how_far_the_command_has_come(through, floor, answered, says):
+    await failed(floor, *[KEY_ERROR] * (AT_ONCE + 1))
+    requests, ended = [], asyncio.Event()
+
+    async def hanging(line, ask):
+        requests.append(line)
+        if len(requests) <= answered:
+            return await ask()
+        await ended.wait()
+        return None
+
+    async with through(hanging) as orbit, orbit.open(*RETRY_ALL) as process:
+        try:
+            # The call for the last task only begins when the answer for the first is counted.
+            await until(lambda: len(requests) == (AT_ONCE + 2 if answered else 1))
+            process.send_signal(signal.SIGINT)
+            _, said = await process.communicate()
+        finally:
+            ended.set()
+    assert (process.returncode, said.decode().splitlines()[-2:]) == (130, [says, "error: interrupted"])
 
 
 async def test_a_weak_credential_is_told_what_it_lacks(orbit_parent, tmp_path, node, platform_dsn):
@@ -236,6 +285,8 @@ async def test_an_older_node_lists_tasks_but_nothing_is_guessed(through, floor, 
     async with through(older_node) as orbit:
         assert [one["task_id"] for one in (await orbit("task", "list", "--since", since)).lines()] == ids[1:]
         assert len(await orbit.in_terminal(80, "task", "list")) == 3
+        (shown,) = (await orbit("task", "show", ids[0])).lines()
+        assert "cause" not in shown
         for command in (RETRY_ALL, RESOLVE_ALL, ("task", "list", "--cause", "TEST"), ("task", "list", "--causes")):
             done = await orbit(*command)
             assert (done.code, "too old" in done.err) == (1, True), done
