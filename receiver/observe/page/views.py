@@ -22,7 +22,7 @@ from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.queries import TooLarge
 from receiver.observe.find import Told, by_key, failed_in_orbit, told_by
-from receiver.observe.page.facts import FIND_S, PERIOD, REFUSED, Day, Facts, answer_of
+from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
 
 if TYPE_CHECKING:
@@ -105,6 +105,7 @@ class Pages:
             "overview.html",
             problems=wrong,
             now=time.time(),
+            asked_every_s=ORBIT_EVERY_S,
             counts=facts.monitor.consumer.counts,
             tally=tally,
             checks=checks,

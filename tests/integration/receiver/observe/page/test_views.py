@@ -346,6 +346,16 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
     assert "cancelled" in found.text
 
 
+async def test_a_failure_that_only_the_receiver_knows_of_ends_the_claim_that_everything_works(scene: Scene) -> None:
+    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+        assert "Everything works" in (await client.get("")).text
+        scene.tally.count(Outcome.HANDLER_FAILED, 2)
+        overview = (await client.get("")).text
+    assert "Everything works" not in overview
+    assert "<title>No known problem" in overview
+    assert "2 attempts did not store an event" in overview
+
+
 async def test_the_search_finds_failed_results_in_the_quarantine_and_in_orbit(
     scene: Scene, api: Api, platform_dsn: DSN
 ) -> None:
