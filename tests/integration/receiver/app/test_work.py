@@ -2,6 +2,8 @@
 
 import asyncio
 import signal
+from contextlib import asynccontextmanager, suppress
+from urllib.parse import urlsplit
 
 import httpx
 import pytest
@@ -57,6 +59,41 @@ async def test_one_process_runs_a_chain_and_keeps_its_subscription_and_schedules
         schedule = await client.get_schedule("jobs.yearly")
         assert (schedule.handler, schedule.cron, bytes(schedule.task.payload)) == ("jobs.yearly", "0 4 1 1 *", b"7")
         assert len((await client.list_subscriptions()).subscriptions) == 1
+
+
+@asynccontextmanager
+async def dying_at(node, faults):
+    """Yield the URL of a proxy. For each request in `faults`, in turn, it gives that answer and hangs up."""
+
+    async def pass_on(reader, writer, back=None):
+        with suppress(OSError):
+            while data := await reader.read(65_536):
+                if back and faults and data.startswith(faults[0][0]):
+                    back.write(faults.pop(0)[1])
+                    break
+                writer.write(data)
+        writer.close()
+
+    async def serve(reader, writer):
+        from_node, to_node = await asyncio.open_connection("127.0.0.1", urlsplit(node.base_url).port)
+        await asyncio.gather(pass_on(reader, to_node, back=writer), pass_on(from_node, writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def test_the_start_goes_on_after_a_node_has_died(variables, node):
+    faults = [
+        (b"GET /v1/subscriptions", b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
+        (b"PUT /v1/schedules", b""),  # the client repeats this call itself, without a line in the log
+        (b"GET /v1/schedules", b""),
+    ]
+    async with dying_at(node, faults) as url, work(variables | {"ORBIT_URL": url, "JOBS_CRON": "0 3 1 1 *"}) as process:
+        await process.logged(message("working"))
+    assert not faults
+    waited, declared = "Orbit is not available yet", "schedule declared"
+    steps = [waited, "subscription created", declared, waited, declared]
+    assert [line["message"] for line in process.log if line["message"] in steps] == steps
 
 
 async def test_run_tasks_ends_a_failing_task_as_orbit_does(variables, shop):
