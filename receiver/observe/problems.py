@@ -9,6 +9,7 @@ from orbit.page.words import span
 from orbit.terminal.shell import option
 from receiver.inbox.outcome import Outcome, meaning_of
 from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.observe.tally import FAILURES
 from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
 
@@ -35,7 +36,7 @@ _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
 )
-_EVERY: Final = "Your handler fails for every event"
+_IN_A_ROW: Final = f"Your handler has failed for at least {FAILURES} new events in a row"
 _STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
 
 NO_QUARANTINE: Final = Problem(
@@ -77,13 +78,13 @@ def problems(
     """
     found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
-    every = checks.get("handler")
-    if every and not any(map(_of_handler, failing)):
+    repeated = checks.get("handler")
+    if repeated and not any(map(_of_handler, failing)):
         found.append(
             Problem(
                 source="receiver: handler",
-                title=_EVERY,
-                advice=f"{_sentence(every)} {_REPAIR} Until then Orbit keeps the events.",
+                title=_IN_A_ROW,
+                advice=f"{_sentence(repeated)} {_REPAIR} Until then Orbit keeps the events.",
                 section="ReceiverRefusesEvents",
                 urgent=True,
                 link="#refused",
@@ -91,7 +92,7 @@ def problems(
         )
     # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
-    if refused > 0 and not every:
+    if refused > 0 and not repeated:
         found.append(_quarantined(refused, None if isinstance(backlog, str) else backlog.uncounted))
     if doubt_s > DOUBT_S:
         found.append(
@@ -138,7 +139,7 @@ def problems(
             )
     else:
         explained = bool(database) or any(checks.values()) or backlog.stopped
-        found += (_failing(backlog, cause, every=bool(every)) for cause, _ in backlog.failing.most_common())
+        found += (_failing(backlog, cause, repeated=bool(repeated)) for cause, _ in backlog.failing.most_common())
         found += _waiting(backlog, subscription_id, max(refused, 0), explained=explained, storing=storing)
     return sorted(found, key=lambda one: not one.urgent)
 
@@ -240,8 +241,8 @@ def _quarantined(count: int, uncounted: str | None) -> Problem:
     )
 
 
-def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
-    """Describe the deliveries of one cause. With `every`, the handler fails for all events."""
+def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
+    """Describe the deliveries of one cause. With `repeated`, the handler has failed for several events in a row."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
@@ -257,7 +258,7 @@ def _failing(backlog: Backlog, cause: str | None, *, every: bool) -> Problem:
         repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
         if what := meaning_of(cause):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
-        advice = f"{_EVERY}. {repair} {run}" if every and _of_handler(cause) else f"{repair} {run}"
+        advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"
     stopped = _STOPPED if expired and backlog.stopped else ""
     return Problem(
         source="Orbit",

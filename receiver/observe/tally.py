@@ -21,7 +21,7 @@ ATTEMPTS: Final = (0, 1, 2, 5, 10, 20, 50, 100)
 PERIOD_S: Final = 15
 
 FAILURES: Final = 3
-"""If the handler fails for this many new events in a row, it is reported to fail for every event."""
+"""If the handler fails for this many new events in a row, it is reported. Other events may still succeed."""
 QUIET_S: Final = 90.0
 """The handler is no longer reported after this time without a failure, because the failed events are gone."""
 
@@ -113,7 +113,7 @@ class Tally:
 
     @property
     def handler_failure(self) -> str | None:
-        """While the handler fails for every event: its last exception and line."""
+        """The handler's last exception and line, while it is reported for FAILURES new events in a row."""
         cause, at = self._last_failure
         return cause if self._failures_in_a_row >= FAILURES and time.monotonic() - at < QUIET_S else None
 
@@ -122,7 +122,7 @@ class Tally:
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
         if new and self._failures_in_a_row == FAILURES:
-            _log.error("handler fails for every event", reason=cause, todo=REPAIR_HANDLER)
+            _log.error("handler fails repeatedly", reason=cause, new_events_in_a_row=FAILURES, todo=REPAIR_HANDLER)
 
     def stored(self, event: Event, applied: Applied, begun: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""

@@ -158,7 +158,7 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
     await shop.api.http.put(f"/v1/subscriptions/{shop.subscription_id}/window", json={"window": window})
     failing = await shop.results(bad, "raises")
     async with shop.consuming() as process:
-        await process.logged(message("handler fails for every event"))
+        await process.logged(message("handler fails repeatedly"))
         await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows))
         await shop.stored_at_first_attempt(process, await shop.results(20))
         await process.logged(message("handler works again"))
@@ -290,12 +290,12 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     await shop.sql("RENAME TABLE orders TO hidden")
     await shop.results(3)
     async with shop.consuming() as process:
-        await process.logged(message("handler fails for every event"))
+        await process.logged(message("handler fails repeatedly"))
         await shop.until(lambda rows: all(row["cause"] for row in rows))
         await shop.quarantine(3)
         (monitoring,) = await process.logged(message("monitoring"))
         (status,) = await shop.run(f"status --http {monitoring['address']}")
-    (problem,) = [one for one in status["problems"] if "every event" in one]
+    (problem,) = [one for one in status["problems"] if "3 new events in a row" in one]
     assert f"1146 at {business.__file__}:" in problem
     assert "is missing" in problem
 
