@@ -122,7 +122,8 @@ class Tally:
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
         if new and self._failures_in_a_row == FAILURES:
-            _log.error("handler fails repeatedly", reason=cause, new_events_in_a_row=FAILURES, todo=REPAIR_HANDLER)
+            # The message says more than is known, but users' alerts match it.
+            _log.error("handler fails for every event", reason=cause, new_events_in_a_row=FAILURES, todo=REPAIR_HANDLER)
 
     def stored(self, event: Event, applied: Applied, begun: float) -> None:
         """Record that an event is committed. `begun` is a time of `time.monotonic()`."""

@@ -158,7 +158,7 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
     await shop.api.http.put(f"/v1/subscriptions/{shop.subscription_id}/window", json={"window": window})
     failing = await shop.results(bad, "raises")
     async with shop.consuming() as process:
-        await process.logged(message("handler fails repeatedly"))
+        await process.logged(message("handler fails for every event"))
         await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows))
         await shop.stored_at_first_attempt(process, await shop.results(20))
         await process.logged(message("handler works again"))
@@ -290,7 +290,7 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     await shop.sql("RENAME TABLE orders TO hidden")
     await shop.results(3)
     async with shop.consuming() as process:
-        await process.logged(message("handler fails repeatedly"))
+        await process.logged(message("handler fails for every event"))
         await shop.until(lambda rows: all(row["cause"] for row in rows))
         await shop.quarantine(3)
         (monitoring,) = await process.logged(message("monitoring"))
