@@ -295,7 +295,7 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
         await shop.quarantine(3)
         (monitoring,) = await process.logged(message("monitoring"))
         (status,) = await shop.run(f"status --http {monitoring['address']}")
-    (problem,) = [one for one in status["problems"] if "every event" in one]
+    (problem,) = [one for one in status["problems"] if "3 new events in a row" in one]
     assert f"1146 at {business.__file__}:" in problem
     assert "is missing" in problem
 
