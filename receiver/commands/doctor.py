@@ -129,7 +129,7 @@ async def _doctor(*, as_json: bool) -> bool:
 
 
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
-    """Check as much as the settings allow."""
+    """Yield the result of each check. Checks that need a setting that is wrong are left out."""
     with importing_application():
         problems = wrong(variables)
     for problem in problems:
@@ -272,7 +272,7 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
 
 
 async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
-    """Return what does not prevent a start, each with advice."""
+    """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
     if missing := await check_quarantine(transaction):

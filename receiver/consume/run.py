@@ -59,11 +59,12 @@ if TYPE_CHECKING:
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
 
 IN_HAND: Final = 768
-"""Three sets: one on its way, one in a transaction, one being acknowledged."""
+"""The most deliveries that a receiver holds: three sets, one arriving, one in a transaction, one being acknowledged."""
 IN_HAND_HANDLED: Final = 256
-"""A call for each event is slower, and other receivers can take the rest of the window meanwhile."""
+"""The limit instead of IN_HAND if the handler is called once for each event. That is slower, so the rest of the
+subscription's window is left to other receivers."""
 IN_HAND_BYTES: Final = 16 * 1024 * 1024
-"""64 of the largest results."""
+"""The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
 DRAIN_S: Final = 10.0
 CLOSE_S: Final = 2.0
 """Time at the end of the drain for closing the connections. A WebSocket whose other side hangs needs 1 s of it."""
@@ -177,7 +178,7 @@ async def consume(
 
 
 async def locate(settings: ConsumeSettings) -> ConsumeSettings:
-    """Call `located` for a receiver that starts, which waits while Orbit is not available. Safe to cancel."""
+    """Return the settings with the subscription's id, waiting while Orbit is not available. Safe to cancel."""
     return await reach_orbit(partial(located, settings))
 
 

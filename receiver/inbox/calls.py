@@ -29,16 +29,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 HANDLER_S: Final = 4.0
-"""Running out of time is only the handler's failure if it had at least so long for this event."""
+"""A timeout only counts as the handler's failure if the call had at least this many seconds."""
 GROUP_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
-"""The handler's time for a whole group: the aim, and the limit. Others wait 2 s for the rows that it has locked."""
+"""The handler should need GROUP_S for a whole group, and is interrupted after GROUP_LIMIT_S. The limit is short,
+because other transactions wait only 2 s for the rows that the handler has locked."""
 MOST_CALLS: Final = 64
-"""A handler waits for each answer. With smaller groups side by side, MySQL works on one while it runs in another."""
+"""The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
+groups at once are faster: MySQL works for one group while the handler runs for another."""
 SHORT_TRY_S: Final = 0.05
-"""MySQL waits at least a second for a lock, so only the client can give up sooner."""
+"""The least time for an event in a short try. The client enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMIT_S: Final = 0.25
-"""The handler must leave so much of the transaction's time."""
+"""The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
@@ -55,7 +57,8 @@ _log: Final = get_logger(__name__)
 class Ending(NamedTuple):
     """How a transaction has ended. `committed` is None if its COMMIT got no answer.
 
-    The old session may then still commit. `wait_sql` is a query that returns when it no longer can, if there is one.
+    Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
+    blocks until that session has committed or rolled back.
     """
 
     committed: bool | None
@@ -63,31 +66,39 @@ class Ending(NamedTuple):
 
 
 class NeedsSavepoint(Exception):
-    """A call must be repeated, but has already written. This is too rare to begin every call with a savepoint."""
+    """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
+
+    The transaction then starts again with savepoints. This is too rare to begin every call with one.
+    """
 
 
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
-        """Return the events of each call. Those that need none are left out."""
+        """Divide the events into one list for each call. Events that need no call are left out."""
 
     async def invoke(
         self, transaction: Transaction, events: Sequence[Event], waiting: list[Any], *, undoable: bool
     ) -> None:
-        """Make one call, and add it to `waiting` if it needs the outcome.
+        """Make one call, and add it to `waiting` if it must learn how the transaction ends.
 
         Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`.
         """
 
     async def finish(self, waiting: Sequence[Any], ending: Ending | None) -> None:
-        """Tell these calls the outcome, or with None only release them. Raises nothing. Safe to cancel."""
+        """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
+
+        With None, as after a cancellation, only free what the calls hold.
+        """
 
 
 class Calls:
-    """Runs one transaction until `deadline` on the loop's clock. In a short try, each event has at most `short_s`.
+    """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    `returned` calls have handled `done` events, in `took_s`. `current` are the events whose call has not returned.
+    In a short try, the handler has at most `short_s` for each event. `returned` counts the calls that have returned,
+    `done` the events that are handled, and `took_s` the time for them. `current` has the events of the call that is
+    running or has failed.
     """
 
     def __init__(
@@ -103,7 +114,7 @@ class Calls:
         self._transaction: Transaction | None = None
         self._session = (0, "")
         self.overrun: BaseException | None = None
-        """What ended the call that ran out of time."""
+        """The exception that ended a call at its time limit, or None."""
         self._waiting: list[Any] = []
         self._undoable = False
         self.current: Sequence[Event] = ()
@@ -113,7 +124,7 @@ class Calls:
     async def transact(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
     ) -> T:
-        """Like `Lane.run`, for a `work` that uses `handle`. Afterwards, tell the calls the outcome; see `Ending`.
+        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the `Ending` to the waiting calls.
 
         Raises HandlerFailed if a call has used up its time.
         """
@@ -199,7 +210,10 @@ class Calls:
         self.took_s += took_s
 
     def stuck(self, error: Exception) -> bool:
-        """Whether a call that had its usual time has waited in vain, and is not just the last one of a slow group."""
+        """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
+
+        This is never true in a short try, or after a timeout for which earlier calls had used up most of the time.
+        """
         if not self.current or self._short_s < math.inf:
             return False
         if self.overrun is not None:
@@ -207,7 +221,10 @@ class Calls:
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
     async def _clean_up(self, lane: Lane | LanePool) -> bool:
-        """End a statement that got no answer, if there is one. Return false if the database was the reason."""
+        """Kill the session of a statement that got no answer, if there is one.
+
+        Return false if the database or the network was at fault, and not the handler.
+        """
         failure = None if self._transaction is None else self._transaction.failure
         if failure is None or failure.errno is not None or not failure.kind.passes:
             return True
@@ -234,7 +251,7 @@ class Calls:
 
 
 class Pace:
-    """Learns how fast the handler is, and so how many events it gets in one transaction."""
+    """Measures how fast the handler is, and chooses from that how many events share a transaction."""
 
     def __init__(self) -> None:
         self.group_size = 8

@@ -58,13 +58,13 @@ FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
 @dataclass(slots=True, eq=False)
 class _Caller:
     decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
-    """It never holds more than the caller's own entries."""
+    """This queue needs no limit, because it never holds more than the caller's own entries."""
     gone: bool = False
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Entry(RetryState):
-    """An event in the queue. `position` is for the caller, to find what belongs to it."""
+    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery."""
 
     event: Event
     position: int = 0
@@ -77,11 +77,11 @@ class Entry(RetryState):
 
     @property
     def unconfirmed(self) -> bool:
-        """Whether it may be committed, for a caller that has not got its decision."""
+        """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
         return self.sent or self.in_doubt
 
     def schedule(self, now: float, delay_s: float = 0.0) -> None:
-        """Let it wait, but only for so long that a whole transaction still fits into the lease."""
+        """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""
         left_s = self.deadline - now - delay_s
         self.not_before = now + delay_s
         self.start_by = self.not_before + max(left_s - CALL_S - 1, left_s / 10)
@@ -91,7 +91,8 @@ class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
     When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` names
-    events that a person has discarded. Only events with a lease affect `health`, because a pause saves their attempts.
+    events that a person has discarded. Only events with a lease can begin an outage in `health`, because the purpose of
+    pausing is to save the attempts of deliveries.
     """
 
     def __init__(
@@ -168,7 +169,7 @@ class InboxQueue:
         raise decision.error
 
     def _start(self, *, overdue: bool = False) -> None:
-        """Begin transactions while there is room. A small group waits for a running one, unless it is `overdue`."""
+        """Begin transactions up to the limit. Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), lease_clock.now()
         most = 0 if self._closed else 1 if now < self._serial_until else self._transactions
         while self._waiting and len(self._running) < most and (overdue or not self._running or self._enough()):
@@ -235,7 +236,8 @@ class InboxQueue:
     async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:
         events = [one.event for one in group]
         discarded: set[str] = set()
-        # Without a handler, a first lease is spared this query. Such an event changes none of the user's rows.
+        # Without a handler, the first delivery of an event skips this query: storing it changes none of the user's
+        # rows.
         if self._find_discarded is not None and (calls is not None or group[0].low_priority):
             discarded = await self._find_discarded([one.event_id for one in events])
         wanted = [one for one in events if one.event_id not in discarded]
@@ -314,7 +316,8 @@ class InboxQueue:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
             again.append(entry)
-        # They are of different tasks, so their order is free. Those that run alone would split the others.
+        # These entries are of different tasks, so any order is right. Sorting keeps an entry that must run alone from
+        # splitting the group of the others.
         self._waiting.extendleft(sorted(again, key=lambda one: one.largest_group)[::-1])
         for (caller, decision), decided in final.items():
             if isinstance(decision, Pause) and decided[0].epoch:

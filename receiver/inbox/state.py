@@ -25,8 +25,8 @@ CALL_S: Final = 10.0
 
 _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""Only `receiver prune --tasks` sets this time. `pruned_until` cannot prove a prune, because `receiver bind` of 0.2.0
-also set it, while earlier events were still to come."""
+"""The name of a copy of `pruned_until` that only `receiver prune --tasks` writes. `pruned_until` itself does not prove
+a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -41,7 +41,7 @@ NAMED_LIKE: Final = sql(
     "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
     " ORDER BY name LIMIT $most"
 )
-"""Find values by the beginning of their names. An empty one stands for none, because the account cannot delete."""
+"""Find values by a pattern for their names. An empty value counts as deleted, because the account has no DELETE."""
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
@@ -49,7 +49,7 @@ _PRIVILEGES: Final = sql(
 
 
 async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *, lock: bool = False) -> str | None:
-    """Return a value, or None. `lock` only locks a row that exists; see `setdefault`."""
+    """Return a value, or None. `lock` cannot lock a row that does not exist; `setdefault` can."""
     row = await transaction.fetch_one(_LOCK if lock else _READ, {**scope, "name": name})
     return None if row is None else str(row[0])
 
@@ -68,7 +68,9 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
 
 
 async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return up to which event `prune --tasks` has removed rows, or None. The inbox no longer recognises these events.
+    """Return the time up to which `prune --tasks` has removed events, or None.
+
+    The inbox no longer recognises these events as duplicates.
 
     The time is an event's own `occurred_at`, so the clocks of the two databases need not agree.
     """

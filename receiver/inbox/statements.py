@@ -36,10 +36,10 @@ INSERT_INBOX: Final = compile_statement(
 """Insert the event into the inbox. Only here, a duplicate key means that the event is already recorded."""
 
 SELECT_SCOPES: Final = Statement("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
-"""The names of all receivers with their queues: one entry of the index for each."""
+"""List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
 
 INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
-"""The same for many events, in the order of their keys. A duplicate key means that one of them is already recorded."""
+"""INSERT_INBOX for many events, in the order of their keys. A duplicate key means that one is already recorded."""
 
 _insert: Final = insert(receiver_task_views).values(
     **bound(receiver_task_views, *_VIEW_KEY, "task_version", "last_event_id", "state", "result"),
@@ -75,7 +75,7 @@ ADVANCE_VIEW: Final = compile_statement(
 than its task's view, which must then be read. This is also true for many rows in one statement."""
 
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
-"""The same for many views, in the order of their keys. Either all of them are updated, or none."""
+"""ADVANCE_VIEW for many views, in the order of their keys. Either all of them are updated, or none."""
 
 _EVENTS: Final = and_(
     same(receiver_inbox, "consumer_name", "queue_id"),
@@ -92,7 +92,7 @@ SELECT_ANY_RECORDED: Final = compile_statement(
     .order_by(receiver_inbox.c.event_id)
     .limit(bindparam("most"))
 )
-"""Find a few recorded events. They are always the same ones, unless somebody deletes them."""
+"""Find the first recorded events by id. The probe uses one of their rows to test a COMMIT."""
 
 LOCK_IF_FREE: Final = compile_statement(
     select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(skip_locked=True)
@@ -112,7 +112,8 @@ def _move_time(by: str) -> Statement:
 
 MOVE_TIME: Final = _move_time("1")
 MOVE_TIME_BACK: Final = _move_time("-1")
-"""Two updates that together do not change the row, but that MySQL must write to its logs."""
+"""MOVE_TIME and MOVE_TIME_BACK together leave the row as it was, but MySQL must write both to its logs. The probe tests
+a real COMMIT with them."""
 
 SELECT_MANY: Final = compile_statement(
     select(receiver_inbox.c.event_id, receiver_inbox.c.event_sha256, receiver_inbox.c.applied)
@@ -137,4 +138,5 @@ SELECT_EARLIER_VERSIONS: Final = Statement(
     " WHERE consumer_name IN (%s) AND queue_id = %s AND task_id IN (%s) ORDER BY task_version LOCK IN SHARE MODE",
     ("names", "queue_id", "task_ids"),
 )
-"""The same under the receiver's earlier names. This waits for a COMMIT that was in doubt when the name changed."""
+"""Read the versions of views under the receiver's earlier names. The shared lock waits for a COMMIT that was still in
+doubt when the name changed."""

@@ -46,7 +46,7 @@ ROUNDS: Final = 3
 """How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
 
 LOOKAHEAD_GROUPS: Final = 16
-"""Duplicates and stale events come in runs. After one, at most so many groups query for them before they write."""
+"""Duplicates and stale events come in runs. After finding one, up to this many groups check for them before writing."""
 
 _FIRST: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
@@ -63,8 +63,9 @@ class _Conflicts(Exception):
 class Store:
     """The inbox and the views of one consumer of one queue. With a lane it allows one call at a time, with a pool many.
 
-    `on_result` is called for each event that updates its task's view, after this. Its rows are committed or rolled back
-    together with the event. It is not called for what it has had under one of the `earlier_names`.
+    `on_result` is called for each event that updates its task's view, after the update. Its rows are committed or
+    rolled back together with the event. It is not called for an event that was applied under one of the
+    `earlier_names`.
 
     `admit` runs at the end of each transaction. It returns errors for events that must not be stored, by their ids, and
     can refuse the whole transaction with NotCommitted.
@@ -168,7 +169,9 @@ class Store:
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _known(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
-        """Compare committed rows in a new transaction, not in one with the locks of a failed INSERT.
+        """Return the verdicts of the events that are already stored: duplicate or conflict.
+
+        This reads in a new transaction, which does not hold the locks of the failed INSERT.
 
         If an event is not found, only the INSERT can tell for certain.
         """
@@ -210,7 +213,10 @@ class Store:
     async def _not_newer(
         self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
     ) -> dict[str, Verdict]:
-        """Lock some views, and record the events that are not newer than they."""
+        """Lock the events' views, and return verdicts for the events that are not newer than their view.
+
+        Mark stale events in the inbox. Raises _Conflicts for version conflicts.
+        """
         events = {record.task_id: record.event for record in records}
         rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
         older = {
@@ -225,7 +231,7 @@ class Store:
         return older
 
     async def _explained(self, failure: NotCommitted, deadline: float) -> NotCommitted:
-        """Find out why an event violates a key that no event should violate: because of the tables, or only this event.
+        """Return the error to raise for an unexpected key violation: a configuration error if the tables were changed.
 
         If somebody adds a unique key while the program runs, it can refuse all events.
         """
@@ -240,7 +246,7 @@ class Store:
         return NotCommitted(failure.errno, Kind.CONFIGURATION, Stage.WORKING, reason)
 
     async def recorded(self, event_ids: Sequence[str], *, budget_s: float = CALL_S) -> set[str]:
-        """Return those of the events that are in the inbox. An event that is not may still be committed by a session.
+        """Return the ids of those events that are in the inbox. An old session may still commit one of the others.
 
         Without any ids, this only shows that the inbox can be read. Raises NotCommitted. Safe to cancel.
         """

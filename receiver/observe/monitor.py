@@ -43,14 +43,17 @@ ASK_EVERY_S: Final = 1.0
 """The database is asked at most this often, however many requests there are."""
 
 LOOK_UP: Final = 64
-"""At most this many events in doubt are looked up with one question to the database."""
+"""One query checks at most this many events in doubt."""
 
 COUNT_EVERY_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""
 
 
 class Monitor:
-    """Reads the parts of a receiver. It changes none of them, except that it settles events in doubt."""
+    """Builds metrics and health checks from a receiver's parts.
+
+    Its only change to them is to settle events in doubt.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,7 @@ class Monitor:
         return {"/metrics": self.metrics, "/livez": alive, "/readyz": self.ready}
 
     async def close(self) -> None:
-        """End a question to the database that is under way."""
+        """Cancel the queries that are running."""
         await self._database.close()
         await self._quarantined.close()
         await self._unsent.close()
@@ -131,9 +134,10 @@ class Monitor:
         return None if self.health.outage else await self._quarantined.get()
 
     async def _ask(self) -> str | None:
-        """Return why the database cannot be used, or None. Settle the events in doubt that it has.
+        """Return why the database cannot be used, or None.
 
-        A row that can be read is committed, so its event needs no further delivery to be sure of.
+        The query also settles the events in doubt that it finds in the inbox. A row that can be read is committed, so
+        there is no need to wait for the event's next delivery.
         """
         try:
             asked = list(islice(self.health.in_doubt, LOOK_UP))

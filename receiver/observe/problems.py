@@ -25,7 +25,8 @@ STORING_S: Final = 60.0
 DOUBT_S: Final = 60.0
 UNSENT_S: Final = 60.0
 BEHIND_S: Final = 300.0
-"""These limits differ from those of the alerts, because a page judges one moment and an alert watches for minutes."""
+"""After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
+those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
 STOPPED: Final = "events cannot be stored; "
 TESTED: Final = "the database is tested until they can"
@@ -278,7 +279,10 @@ def _of_handler(cause: str | None) -> bool:
 def _waiting(
     backlog: Backlog, subscription_id: str, refused: int, *, explained: bool, storing: bool
 ) -> Iterator[Problem]:
-    """Yield why other events wait. With `explained`, another problem already says why none is stored."""
+    """Yield the problems of deliveries that wait without a known cause of failure.
+
+    With `explained`, another problem already says why no event is stored, so their age is not reported.
+    """
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",

@@ -23,7 +23,7 @@ PERIOD_S: Final = 15
 FAILURES: Final = 3
 """If the handler fails for this many new events in a row, it is reported. Other events may still succeed."""
 QUIET_S: Final = 90.0
-"""The handler is no longer reported after this time without a failure, because the failed events are gone."""
+"""After this long without a failure, the handler no longer counts as failing, because the failed events are gone."""
 
 _log: Final = get_logger(__name__)
 
@@ -118,7 +118,11 @@ class Tally:
         return cause if self._failures_in_a_row >= FAILURES and time.monotonic() - at < QUIET_S else None
 
     def handler_failed(self, cause: str, *, new: bool) -> None:
-        """Record a failure of the handler. An event that has failed before says nothing about the others."""
+        """Record a failure of the handler.
+
+        Only a `new` failure counts towards FAILURES, because an event that has failed before says nothing about the
+        others.
+        """
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
         if new and self._failures_in_a_row == FAILURES:

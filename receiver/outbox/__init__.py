@@ -19,7 +19,7 @@ __all__ = ["task"]
 if not TYPE_CHECKING:  # a type checker would accept any name of a module that has this function
 
     def __getattr__(name: str) -> NoReturn:
-        """People confuse this module with `receiver.django.outbox`."""
+        """Raise AttributeError, with advice for `submit`: people confuse this module with `receiver.django.outbox`."""
         message = f"module {__name__!r} has no attribute {name!r}"
         if name == "submit":
             message += (

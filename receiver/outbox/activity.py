@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.025
-"""An announcement shortens a pause to this at most, so that a server that is busy with other work makes no relay spin."""
+"""An announcement ends a long pause no sooner, so that a server that is busy with other work makes no relay spin."""
 ANNOUNCED_S: Final = 3.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
@@ -67,7 +67,7 @@ class Activity:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Follow `note_write` until the context ends."""
+        """Within this context, each call of `note_write` makes the pauses short again."""
         listener = partial(asyncio.get_running_loop().call_soon_threadsafe, self.note)
         _listeners.add(listener)
         try:

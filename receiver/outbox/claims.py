@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from receiver.outbox.outcome import SendResult
 
 LEASE_S: Final = 15
-"""Other relays leave claimed rows alone for so long. A request to Orbit ends sooner."""
+"""How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
 BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_BYTES: Final = 1024
 """Larger requests are only read once it is known that they fit into the batch."""
@@ -66,7 +66,10 @@ MARK_FAILED: Final = sql(f"UPDATE {_BY_KEY} SET state = $state, reason = $reason
 
 
 class Claimed(NamedTuple):
-    """A row that is to be submitted. `old_since` is its time, but only if that is beyond Orbit's shortest retention."""
+    """A row that is to be submitted.
+
+    `old_since` is its `created_at` if it is older than a day, Orbit's shortest retention, and otherwise None.
+    """
 
     key: str
     sha256: bytes
@@ -79,7 +82,11 @@ class Claimed(NamedTuple):
 
 
 class InPlace(NamedTuple):
-    """Asks for a claim that leaves its rows due: those behind `at` and `key`, and with `repeat` also tried ones."""
+    """The options of a claim that leaves `due_at` unchanged, and so waits for no gap lock of the application.
+
+    The rows stay due, so the claim pages through them: it takes the rows after the position (`at`, `key`). Without
+    `repeat`, it skips rows that were tried before.
+    """
 
     repeat: bool = True
     at: str | None = None
@@ -98,7 +105,8 @@ async def claim(
 ) -> list[Claimed]:
     """Claim the rows that have been due longest, as many as fit into one request.
 
-    `own` is the relay's queue. With `choose`, the rows note it before they are sent, so that no other gets them later.
+    `own` is the relay's queue. With `choose`, rows that name no queue record `own` before they are sent, so that no
+    relay sends them to another queue later.
     """
     rows: list[Claimed] = []
     size = 0

@@ -52,9 +52,10 @@ _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY
 
 
 def outcome_of(result: SubmitResult, *, alone: bool) -> SendResult:
-    """Only a refusal of the task itself sets it aside. After any other error, such as of the credential, it waits.
+    """Return the next state of a row from Orbit's answer.
 
-    `alone` says that the request had no other task. Only then is a proxy's limit for its size the fault of this one.
+    The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
+    waits. `alone` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
     """
     if not isinstance(result, OrbitError):
         return SendResult(State.SUBMITTED, task_id=result.task.task_id)

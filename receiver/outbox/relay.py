@@ -38,10 +38,10 @@ if TYPE_CHECKING:
     from receiver.outbox.outcome import SendResult
 
 BATCHES: Final = 2
-"""While Orbit works on one batch, the database works on the other."""
+"""How many batches are under way at once. While Orbit works on one, the database works on the other."""
 CALL_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 5.0
-"""After repeated failures, and while the table is missing or may not be read."""
+"""The relay's longest pause: after repeated failures, and while the table is missing or may not be read."""
 FINISH_S: Final = 1.0
 
 _log: Final = get_logger(__name__)
@@ -142,7 +142,7 @@ class Relay:
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
-        Since no row says whether Orbit has it, all are sent again when a claim would have ended.
+        No row can record that it was submitted, so all are sent again every LEASE_S seconds. Orbit recognises the keys.
         """
         self._report(HELD)
         place = claims.InPlace(repeat=time.monotonic() >= self._repeat_at.get(queue_id, 0))
@@ -186,7 +186,10 @@ class Relay:
         return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}
 
     def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
-        """A proxy can refuse a whole request for one task, so failures make batches smaller."""
+        """Halve the batch size if the whole batch must wait, and otherwise double it.
+
+        A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
+        """
         if all(one.state is State.WAITING for one in outcomes.values()):
             self._failures, self._most = self._failures + 1, max(1, len(outcomes) // 2)
         else:

@@ -102,7 +102,7 @@ def valid_time(value: datetime | str) -> datetime:
 
 
 def _written(task: SubmitTask) -> bytes:
-    """A value that has no JSON is written as null, for which the check of the members then names the place."""
+    """Encode a task as JSON. A value that cannot be encoded becomes null, so that validation can name its field."""
     return msgspec.json.encode(task, enc_hook=lambda _: None)
 
 

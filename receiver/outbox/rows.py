@@ -52,8 +52,11 @@ COUNT: Final = sql(
     )
     + f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
-"""Each step of priority puts a row a day ahead, so the oldest row may be the first of any of these days. A row that
-has failed goes to the end of the line, so the last one is read too."""
+"""Count the rows of a state and queue, with the oldest `created_at` and one reason, without reading all of them.
+
+The index is ordered by `due_at`, which each step of priority moves a day back. So the oldest row may be the first of
+any of these days. A row that has failed goes to the end of the order, so the last row is read too.
+"""
 PAGE: Final = sql(
     f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
@@ -64,8 +67,8 @@ RETRY: Final = sql(
     f" reason = NULL, chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
     f" {_THESE} AND {_OPEN}"
 )
-"""With its new time, a refused row is not refused again for its age: the person has decided that. IGNORE lets a
-waiting row keep an impossible date."""
+"""Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
+age after a person has decided to retry it. IGNORE lets a waiting row keep an impossible date."""
 DISCARD: Final = sql(f"UPDATE {_CHANGE}, state = 'discarded' {_THESE} AND {_OPEN}")
 RESUBMIT: Final = sql(f"UPDATE {_CHANGE}, state = 'waiting' {_THESE} AND state = 'submitted'")
 ANSWERED: Final = sql(
@@ -90,7 +93,7 @@ class Entry(NamedTuple):
 
     @property
     def queue(self) -> str:
-        """The queue that the task is for, or NO_QUEUE while that is open."""
+        """The queue that the task is for, or NO_QUEUE if the row names none and no relay has chosen one yet."""
         return self.chosen_queue_id or self.queue_id
 
 
@@ -99,8 +102,9 @@ def _entry(key: str, state: str, handler: str, created_at: datetime | str, *rest
 
 
 class Summary(NamedTuple):
-    """`behind_s` is the age of the oldest waiting row, and `reason` why one of the waiting rows was not submitted.
+    """The numbers of waiting and refused rows of the outbox.
 
+    `behind_s` is the age of the oldest waiting row, and `reason` why one of the waiting rows was not submitted.
     `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
     """
 
@@ -112,7 +116,9 @@ class Summary(NamedTuple):
 
 
 class Outbox:
-    """The table as the receiver of one queue sees it. It reports all rows, because another receiver may be down.
+    """The outbox, for the commands and pages of one queue's receiver.
+
+    It reports the rows of all queues, because the receiver of another queue may be down.
 
     The methods raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
     """
@@ -202,7 +208,10 @@ class Outbox:
             yield await self.own(page)
 
     async def _submitted(self, before: datetime) -> AsyncIterator[tuple[list[Entry], list[Entry]]]:
-        """Return pages of this queue's submitted rows: those with a result under any name, and the others."""
+        """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without.
+
+        A result counts under any receiver name.
+        """
         names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
         async for page in self.pages(State.SUBMITTED, before=before):
             mine = [one for one in page if one.queue == self._queue_id]

@@ -39,7 +39,8 @@ NOT_EXECUTED: Final = (
 )
 
 BEFORE_TASK: Final[set[Callable[[], object]]] = set()
-"""Called outside of handlers. `receiver.django` refuses a statement here that could not join its transaction."""
+"""Checks that run before a task's INSERT is built outside a handler. `receiver.django` adds one, which refuses the
+statement inside Django's `atomic`, whose transaction it could not join."""
 
 _NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest task", default=lambda: None)
@@ -60,7 +61,10 @@ _IF_KNOWN: Final = (
 
 
 class _Upsert(Insert):
-    """With its own ON DUPLICATE KEY UPDATE, SQLAlchemy 2.0 would compile the statement again for each task."""
+    """An INSERT to which `_compile` appends ON DUPLICATE KEY UPDATE.
+
+    With SQLAlchemy's own clause for that, version 2.0 would compile the statement again for each task.
+    """
 
     inherit_cache = True
 
@@ -78,7 +82,7 @@ INSERT: Final = _EMPTY.values(
     request=func.unhex(bindparam("request_hex")),
     **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
 )
-"""Its parameters are those of `row_of`."""
+"""The INSERT of a task, with the values of `row_of` as its parameters."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> Insert:
@@ -95,7 +99,11 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
 
 
 def statement_of(row: dict[str, Any]) -> Insert:
-    """Return the INSERT of a row of `row_of`. Call this directly from the function that the application has called."""
+    """Return the INSERT for the values of `row_of`.
+
+    Call this directly from the function that the application has called, because the warning about an unexecuted
+    statement names that function's caller.
+    """
     if (call := CURRENT.get()) is None:
         for check in BEFORE_TASK:
             check()
@@ -122,7 +130,10 @@ class _Request:
         return self._text
 
     def excuse(self) -> None:
-        """Do not warn when it is dropped. A handler still fails, because it may have caught the error and gone on."""
+        """Do not warn if the statement is never executed, because the application has already got a database error.
+
+        A handler still fails for it, because the handler may have caught the error and gone on.
+        """
         self._excused = True
 
     def require(self, call: CallScope) -> None:
@@ -138,7 +149,7 @@ class _Request:
 
 @event.listens_for(Engine, "handle_error")
 def _explain(context: ExceptionContext) -> None:
-    """MySQL's own words for these errors do not say what is wrong."""
+    """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
     if request := _NEWEST.get()():
         request.excuse()  # a session flushes before it executes, so a duplicate row keeps the task from its turn
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
@@ -147,7 +158,10 @@ def _explain(context: ExceptionContext) -> None:
 
 @event.listens_for(Engine, "do_execute")
 def _require_transaction(cursor: Any, _text: str, _values: object, context: Any) -> None:
-    """With autocommit, the task would be submitted although the application rolls back, or fails a moment later."""
+    """Raise InvalidRequest if a task's INSERT is about to run outside a transaction.
+
+    With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
+    """
     if isinstance(context.invoked_statement, _Upsert):
         driver = context.root_connection.connection.driver_connection
         commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
@@ -166,7 +180,9 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 
 def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
-    """A session with `binds` knows no engine for our table. If it has only one, the task belongs there.
+    """Wrap `Session.get_bind`, so that a task's INSERT uses the session's only engine.
+
+    A session with `binds` would otherwise know no engine for the outbox's table.
 
     A listener for `do_orm_execute` could choose it too, but would change how all queries of the application are run.
     """

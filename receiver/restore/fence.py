@@ -69,7 +69,7 @@ class _Reading(NamedTuple):
 class Fence:
     """The fence as one process has seen it. The methods raise DatabaseError, and are safe to cancel and to repeat.
 
-    Without a handler, no rows of the user are at stake. Then `went_back` only tells of a restore, and nothing pauses.
+    Without a handler, a restore endangers no rows of the user. It then only sets `went_back`, and nothing pauses.
     """
 
     def __init__(self, settings: ConsumeSettings) -> None:
@@ -99,7 +99,11 @@ class Fence:
             self._compare(seen, await if_migrated(self._read(transaction)))
 
     async def advance(self, lanes: LanePool) -> None:
-        """Raise the fence. If it went back, record that for `status` and other instances, and raise Refusal."""
+        """Move the fence forward.
+
+        With a handler, raise Refusal if it went back, and mark its row as paused. `status` and the other instances read
+        that mark.
+        """
         if (seen := self._seen) is None:
             await self.resume(lanes)
             return
@@ -115,7 +119,10 @@ class Fence:
         self._compare(seen, await if_migrated(lanes.run(work, budget_s=CALL_S)))
 
     async def follow_storing(self, lanes: LanePool) -> Never:
-        """Advance soon after events were stored, in a transaction of its own, so that theirs wait for no common row."""
+        """Advance the fence soon after events were stored.
+
+        This has its own transaction, so that the storing transactions do not all wait for the fence's row.
+        """
         while True:
             await self._stored.wait()
             await asyncio.sleep(AFTER_STORING_S)
@@ -125,7 +132,10 @@ class Fence:
                     await self.advance(lanes)
 
     def _compare(self, seen: _Reading, now: _Reading | None) -> None:
-        """Raise Refusal, or remember the higher reading. `now` is None if the table is gone."""
+        """Set `went_back`, and with a handler raise Refusal after a restore.
+
+        Otherwise, remember the higher reading. `now` is None if the table is gone.
+        """
         if now is None or now.paused or now.is_below(seen):
             self.went_back = True
             if self._pauses:

@@ -36,7 +36,11 @@ class NodeTooOld(Exception):
 
 
 class _Checked(msgspec.Struct, frozen=True):
-    """`newest` has time and id of the last row that was seen. It shows if the inbox went back without this value."""
+    """The stored progress of the check.
+
+    `newest` has the time and id of the newest inbox row that the check has seen. If that row is gone, the inbox was
+    restored without `receiver_state`, and the checkpoint is void.
+    """
 
     checkpoint: Checkpoint = Checkpoint()
     newest: str = ""
@@ -59,15 +63,15 @@ class LossCheck:
         self._name = f"checked:{subscription_id}"
         self.gone = Gone(client, lanes, scope, subscription_id)
         self.went_back = False
-        """Whether the last call has found an earlier checkpoint than the one before it."""
+        """Whether the last call of `missing` found that the stored checkpoint had moved back, as after a restore."""
         self._after = 0
 
     async def missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
 
-        With `advance`, move the checkpoint, and leave all but one page of recent events to the next call.
-        Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed.
-        Safe to cancel and to repeat.
+        With `advance`, store the new checkpoint, and stop after the first page of recently acknowledged events. The
+        next call compares the rest. Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel
+        and to repeat.
         """
         while True:
             checked = await if_migrated(self._lanes.read(self._load, budget_s=CALL_S)) or _Checked()
@@ -140,7 +144,7 @@ class LossCheck:
         return checked if newest == checked.newest else _Checked()
 
     async def _absent(self, tx: Transaction, event_ids: list[str]) -> tuple[list[str], str]:
-        """Return those that are not stored, and the time and id of the newest row that was seen."""
+        """Return the ids that are not in the inbox, and the time and id of the newest row that was seen."""
         if not event_ids:
             return [], ""
         # Ids begin with their time, so a range has most of them, and reading it costs a third of looking them up.

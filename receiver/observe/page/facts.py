@@ -41,16 +41,19 @@ REFUSED: Final = 20
 PERIOD: Final = timedelta(minutes=15)
 PERIODS: Final = 96
 COUNTING_S: Final = 0.5
-"""A request does not begin to count more periods after this time. The next one continues."""
+"""The time that one request may spend on counting events for the chart. The next request counts the remaining periods.
+"""
 RECOUNT_S: Final = 30.0
 SETTLED: Final = timedelta(minutes=1)
-"""After this time, no event is added to a period: a transaction is shorter."""
+"""This long after a period has ended, its count is final, because no transaction lasts as long."""
 
 T = TypeVar("T")
 
 
 class Stored(NamedTuple):
-    """What the database has. `events` are the newest ones, or None if it has too many to find them.
+    """What the page shows from the database.
+
+    `events` are the newest ones, or None if the inbox is too large to search without an index.
 
     `refused` are events of the quarantine that wait for a person, or None if there is no quarantine.
     """
@@ -66,20 +69,21 @@ class Stored(NamedTuple):
 
 
 class Day(NamedTuple):
-    """The number of events stored in each quarter of an hour, for 24 hours. None: not counted yet."""
+    """The number of events stored in each quarter of an hour, for 24 hours. A count is None until it is known."""
 
     begin: datetime
     counts: list[int | None]
 
 
 class Facts:
-    """Knows what a running receiver, its database and Orbit say. `queries` is for single rows."""
+    """Reads and caches what the pages show of the receiver, its database and Orbit. `queries` reads without a cache."""
 
     def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
         self.settings = settings
         self.monitor = monitor
         self._client = client
-        # Connections of its own, so that people who look never take one from the events, unless they are limited.
+        # The page has its own connections, so that its visitors take none from the storing of events, unless the
+        # receiver's total is limited.
         self._lanes = LanePool(settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance)
         self.queries = Queries(self._lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self._lanes, **settings.scope)
@@ -92,7 +96,7 @@ class Facts:
         self.reviews = Recent(lambda: count_reviews(client, ANSWER_S), every_s=ORBIT_EVERY_S)
 
     async def close(self) -> None:
-        """End the questions that are under way, and close the connections."""
+        """Cancel the running queries and requests, and close the connections."""
         await self._stored.close()
         await self._backlog.close()
         await self.reviews.close()
