@@ -30,6 +30,7 @@ _JOINED_BYTES: Final = 1024 * 1024
 
 CANCELLED: Final = "a statement was cancelled"
 
+_IDENTITY: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
 _NO_PARAMETERS: Final[Mapping[str, Parameter]] = MappingProxyType({})
 
 
@@ -164,6 +165,16 @@ class Transaction:
             (row,) = await self.fetch(Statement(READ_APPLICATION))
             self._connection.application = Application(*row)
         return self._connection.application
+
+    async def identity(self) -> tuple[int, str]:
+        """Return the session's id and the server's UUID, as the server told them when this connection first asked.
+
+        Behind a proxy, this id differs from `connection_id`. Raises the exceptions of `execute`.
+        """
+        if self._connection.identity is None:
+            ((session_id, server),) = await self.fetch(_IDENTITY)
+            self._connection.identity = session_id, server
+        return self._connection.identity
 
     async def run_as_application(self, sql: bytes) -> Result:
         """Run a user's statement with the settings of their application. The caller ensures that it cannot commit.

@@ -45,7 +45,6 @@ ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
 
-_WHO: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
@@ -177,8 +176,7 @@ class Calls:
         parts = self._on_result.split(events)
         if parts and self._transaction is None:
             self._transaction = transaction
-            ((session_id, server),) = await transaction.fetch(_WHO)
-            self._session = session_id, server
+            self._session = await transaction.identity()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
         end = min(self._deadline - COMMIT_S, self._now() + self._limit_s - self.took_s)
         async with asyncio.timeout_at(end) as limit:
@@ -237,7 +235,7 @@ class Calls:
         """Kill the session of the dropped connection. Return false if its server or the way to it has failed."""
         assert self._transaction is not None
         session_id, server = self._session
-        ((other_id, other_server),) = await other.fetch(_WHO)
+        other_id, other_server = await other.identity()
         if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
             return True
         ((_, uptime_s),) = await other.fetch(_UPTIME)

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
-GAP_S: Final = 0.025
-"""An announcement ends a long pause no sooner, so that a server that is busy with other work makes no relay spin."""
+GAP_S: Final = 0.02
+"""An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
 ANNOUNCED_S: Final = 3.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
@@ -36,7 +36,7 @@ class Activity:
     """The pauses of one relay."""
 
     def __init__(self) -> None:
-        self._active_at = 0.0
+        self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         self._announcement: asyncio.Future[None] | None = None
         self._announcing = False
@@ -46,13 +46,13 @@ class Activity:
         """Whether the last rows were found without an announcement."""
 
     def note(self) -> None:
-        """Make the pauses short again, also the current one."""
-        self._active_at = time.monotonic()
+        """Learn that this process has written a row. This makes the pauses short again, also the current one."""
+        self._written_at = time.monotonic()
         self._changed.set()
 
     def found(self) -> None:
-        """Learn that a poll has found due rows."""
-        self._missed = self._by_clock
+        """Learn that a poll has found rows, and that they were claimed."""
+        self._found_at, self._missed = time.monotonic(), self._by_clock
 
     async def announce(self) -> None:
         """Ask for a poll, because something was committed, and return when it begins. Safe to cancel."""
@@ -89,8 +89,13 @@ class Activity:
             announcement.set_result(None)
 
     def _pause_s(self, begun: float) -> float:
-        by_clock_s = max(SHORTEST_S, min(LONGEST_S, (begun - self._active_at) / 4))
+        by_clock_s = _quarter(begun - max(self._found_at, self._written_at))
         if self._announcement is None:
             return ANNOUNCED_S if self._announcing and not self._missed else by_clock_s
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        return min(by_clock_s, GAP_S) if self._active_at or self._by_clock else by_clock_s
+        gap_s = GAP_S if self._found_at or self._by_clock else LONGEST_S
+        return min(gap_s, by_clock_s if self._missed else _quarter(begun - self._written_at))
+
+
+def _quarter(silence_s: float) -> float:
+    return max(SHORTEST_S, min(LONGEST_S, silence_s / 4))

@@ -99,8 +99,10 @@ class Relay:
             task.result()
         await self._back_off()
         try:
-            if self._draining.is_set() or not await self._claim():
+            claimed = 0 if self._draining.is_set() else await self._claim()
+            if not claimed:
                 self._failures = 0  # another instance or a person has dealt with the rows
+            if claimed < self._most:
                 await self.activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
@@ -113,14 +115,13 @@ class Relay:
         if self._failures:
             await asyncio.sleep(min(LONGEST_PAUSE_S, reconnect_delay(self._failures, random.random())))  # noqa: S311
 
-    async def _claim(self) -> bool:
-        """Begin to send a batch, if any rows are due. Return whether they were."""
+    async def _claim(self) -> int:
+        """Begin to send a batch, if any rows are due. Return the number of its rows."""
         poll = partial(claims.due_queues, queue_id=self._queue_id)
         queues = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
         if queues is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
         for queue_id in queues or ():
-            self.activity.found()
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
             claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose)
@@ -132,10 +133,10 @@ class Relay:
                 await self._send_in_place(queue_id, claim, ambiguous)
                 continue
             if rows:
-                self.activity.note()
+                self.activity.found()
                 self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
-                return True
-        return False
+                return len(rows)
+        return 0
 
     async def _send_in_place(
         self, queue_id: str, claim: Callable[..., Awaitable[list[Claimed]]], ambiguous: bool

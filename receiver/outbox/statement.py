@@ -6,10 +6,10 @@ import sys
 import warnings
 import weakref
 from contextvars import ContextVar
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from sqlalchemy import Engine, Insert, bindparam, event, func, literal_column, null
+from sqlalchemy import Engine, Insert, String, TypeDecorator, bindparam, event, func, literal_column, null
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.orm import Session
@@ -26,6 +26,7 @@ from receiver.outbox.request import row_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sqlalchemy import BindParameter, ColumnElement
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.sql.compiler import SQLCompiler
 
@@ -74,15 +75,36 @@ def _compile(statement: _Upsert, compiler: SQLCompiler, **options: Any) -> str:
     return f"{compiler.visit_insert(statement, **options)}{_IF_KNOWN}"  # type: ignore[no-untyped-call]
 
 
-_NOW: Final = func.utc_timestamp(literal_column("6"))
-_EMPTY: Final = _Upsert(receiver_outbox).values(state=literal_column("'waiting'"), reason=null(), created_at=_NOW)
-INSERT: Final = _EMPTY.values(
+class _Hex(TypeDecorator[str]):
+    """A parameter in hexadecimal digits. As a type, UNHEX is only built when the statement is compiled."""
+
+    impl = String
+    cache_ok = True
+
+    def bind_expression(self, bindparam: BindParameter[str]) -> ColumnElement[str]:
+        return func.unhex(bindparam)
+
+
+_HEX: Final = _Hex()
+
+
+def _insert(priority: int | BindParameter[int]) -> Insert:
+    now = func.utc_timestamp(literal_column("6"))
     # Relays send in the order of `due_at`, so each step of priority puts a task a day ahead of the others.
-    due_at=func.subdate(_NOW, bindparam("priority")),
-    request=func.unhex(bindparam("request_hex")),
+    due_at = func.subdate(now, priority)
+    return _Upsert(receiver_outbox).values(
+        state=literal_column("'waiting'"), reason=null(), created_at=now, due_at=due_at
+    )
+
+
+_with_priority: Final = cache(_insert)
+"""Returns the part of the INSERT that all tasks of a priority share. Only ten priorities are valid."""
+
+INSERT: Final = _insert(bindparam("priority")).values(
+    request=bindparam("request_hex", type_=_HEX),
     **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
 )
-"""The INSERT of a task, with the values of `row_of` as its parameters."""
+"""Its parameters are those of `row_of`."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> Insert:
@@ -112,8 +134,8 @@ def statement_of(row: dict[str, Any]) -> Insert:
     _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.at_end.append(partial(request.require, call))
-    due_at = func.subdate(_NOW, row.pop("priority"))
-    return _EMPTY.values(**row, due_at=due_at, request=func.unhex(bindparam("request_hex", callable_=request.take)))
+    insert = _with_priority(row.pop("priority"))
+    return insert.values(**row, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
 
 
 class _Request:

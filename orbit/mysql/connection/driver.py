@@ -107,6 +107,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     _reader: Any
     application: Application | None = None
     """Known once the connection has been prepared for a user's statements."""
+    identity: tuple[int, str] | None = None
+    """Known once `Transaction.identity` has asked for it."""
     _several: bool | None = None
     """Whether a text can have several statements. None until that is first wanted or forbidden."""
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,10 +44,15 @@ class Tally:
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.changed = changed
-        self.counts = RunnerCounts()
+        self._counts: Counter[str] = Counter()
+
+    @property
+    def counts(self) -> RunnerCounts:
+        """The counts so far."""
+        return RunnerCounts(**self._counts)
 
     def count(self, **more: int) -> None:
         """Add to counts by name."""
-        grown = {name: getattr(self.counts, name) + number for name, number in more.items()}
-        self.counts = replace(self.counts, **grown)
+        for name, number in more.items():
+            self._counts[name] += number
         self.changed()
