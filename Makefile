@@ -131,8 +131,9 @@ test-django: test-plugins $(django_sites:=/.installed) ## Test the plugins, and 
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
-test-mysql-8.4: $(installed) ## Test the inbox on the oldest MySQL that is allowed; needs Docker or a conda client
-	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox
+test-mysql-8.4: $(installed) ## Test the inbox and the relay on the oldest MySQL that is allowed; needs Docker or a conda client
+	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox \
+	  tests/integration/receiver/outbox/test_commits.py
 
 .PHONY: test-oceanbase
 test-oceanbase: $(installed) ## Test the receiver on seekdb, OceanBase's single-node build (Linux)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 QUIET_S: Final = 3.0
-"""After so long, the relay looks for rows as rarely as it ever does."""
+"""After so long, the relay polls as rarely as it ever does."""
 CHUNK: Final = 100_000
 
 

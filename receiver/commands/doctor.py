@@ -27,6 +27,7 @@ from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
+from receiver.outbox import commits
 from receiver.restore.fence import CREATE, UNFENCED, is_paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
@@ -203,7 +204,7 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
 
 
 async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
-    """Say why the outbox is not relayed. This is no warning, because the application may not use the outbox."""
+    """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
     try:
         await lane.read(lambda tx: tx.fetch(_OUTBOX), budget_s=CALL_S)
     except DatabaseError as error:
@@ -211,6 +212,10 @@ async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator
         if error.errno != TABLE_DENIED:
             return
         yield _HIDDEN_OUTBOX
+    else:
+        if settings is not None:
+            reason = await commits.obstacle(lane, settings.allowance)
+            yield Check(State.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits")
     if settings is not None and await _may_not_submit(settings):
         yield _NO_SUBMIT
 

@@ -19,7 +19,7 @@ SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.02
 """An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
-ANNOUNCED_S: Final = 3.0
+ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
 _listeners: Final[set[Callable[[], object]]] = set()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.outbox.activity import Activity
 
-WAIT_S: Final = 2
+WAIT_S: Final = 3
 """The length of one wait. The server goes on with it after a receiver has stopped, so it is short."""
 AGAIN_S: Final = 30.0
 """After a wait has failed, the relay polls by the clock for so long."""
