@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
@@ -104,8 +105,9 @@ class LanePool:
         self.database = dsn.database
         self.size = size
         self._abandoned = Abandoned(size, lambda budget_s: self.read(committing, budget_s=budget_s))
-        self._make = partial(Lane, dsn, times, tally=self.tally, hosts=self.hosts, allowance=allowance)
+        self._make = partial(Lane, dsn, times=times, tally=self.tally, hosts=self.hosts, allowance=allowance)
         self._name = name
+        self._times = times
         self._writers = _Lanes([self._make(name=f"{name}-{one}") for one in range(size)])
         self._readers = _Lanes([self._make(name=f"{name}-read-{one}", only_reads=True) for one in range(size)])
 
@@ -120,9 +122,13 @@ class LanePool:
         """Whether nothing is written, because the server confirms no COMMIT."""
         return self._abandoned.refusing
 
-    def separate(self, name: str) -> Lane:
-        """Return a new lane that only reads, for one user with its own connection. The pool does not close it."""
-        return self._make(name=f"{self._name}-{name}", only_reads=True)
+    def separate(self, name: str, *, waits_s: float = 0.0) -> Lane:
+        """Return a new lane that only reads, for one user with its own connection. The pool does not close it.
+
+        `waits_s` is added to the time limit of its statements, for those that wait on purpose.
+        """
+        times = replace(self._times, statement_s=self._times.statement_s + waits_s)
+        return self._make(name=f"{self._name}-{name}", only_reads=True, times=times)
 
     async def __aenter__(self) -> Self:
         return self

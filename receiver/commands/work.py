@@ -78,7 +78,8 @@ def work(
     if reload:
         _run_with_reload(drain_s)
         return
-    os.environ.update(read_settings(partial(from_django, stores=False)))
+    unnamed = not (name or os.environ.get(VARIABLE))
+    os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")

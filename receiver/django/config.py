@@ -44,11 +44,12 @@ def receiver_name() -> str:
     return str(setting or DEFAULT_NAME)
 
 
-def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]:
+def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = False) -> dict[str, str]:
     """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
 
     If the command `stores` results and the handler seems to be forgotten, raise SettingsError, because the results
-    would be stored without the user's rows.
+    would be stored without the user's rows. Settings that cannot be imported are only an error if the command has no
+    DSN without them, or if they are `needed`.
     """
     if variables.get(MODULE_VARIABLE) and not is_running():
         # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
@@ -62,7 +63,7 @@ def from_django(variables: Mapping[str, str], *, stores: bool) -> dict[str, str]
             if ours := any(one.startswith(APP) for one in _settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-            if ours or Environment(variables).optional_secret(DSN_VARIABLE) is None:
+            if ours or needed or Environment(variables).optional_secret(DSN_VARIABLE) is None:
                 problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
                 raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
         if ours:

@@ -102,10 +102,10 @@ class CommitWatch:
 
     async def _follow(self) -> str:
         """Announce commits for as long as they have the predicted numbers. Return why that has ended."""
-        async with self._lanes.separate("commits") as lane:
+        async with self._lanes.separate("commits", waits_s=WAIT_S) as lane:
             before = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
             while not self._allowance.crowded:
-                now = await lane.read(partial(self._wait, before), budget_s=CALL_S)
+                now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
                 if now.follows(before):
                     await self._activity.announce()
                 elif now != before:

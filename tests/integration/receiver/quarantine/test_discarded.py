@@ -1,7 +1,5 @@
 """What a receiver and `status` read does not grow with the results that were discarded."""
 
-import re
-
 import pytest
 
 from orbit.protocol.json.values import new_id
@@ -13,11 +11,9 @@ from receiver.restore.excused import read_excuses
 from receiver.settings import load_consume
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
-from tests.support.checkout import ROOT
 from tests.support.database import admin
 from tests.support.receiver.process import cancelled_task
 
-INDEXES = re.findall(r"CREATE INDEX (\w+) (ON receiver_quarantine .*);", (ROOT / "docs/upgrades.md").read_text())
 SIZES = (2500, 7500)
 
 
@@ -50,10 +46,6 @@ async def discard(receiver, platform_dsn, settings, first, end):
 
 @pytest.mark.long
 async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn):
-    present = {row["Key_name"] for row in await receiver.sql("SHOW INDEX FROM receiver_quarantine")}
-    for name, rest in INDEXES:
-        if name not in present:
-            await receiver.sql(f"CREATE INDEX {name} {rest}")
     settings, lane = load_consume(variables), receiver.lane()
     quarantine, ids = Quarantine(lane, **settings.scope), [new_id() for _ in range(300)]
     await quarantine.keep(conflict(1))
