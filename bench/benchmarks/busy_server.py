@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,17 +17,17 @@ if TYPE_CHECKING:
     from bench.orbit import Orbit
 
 COMMITS_PER_S: Final = 1000
+SESSIONS: Final = 10
+"""One session could not make so many durable commits."""
 
 
 def measure(run: Run) -> None:
     """Compare. With 8 connections, a receiver has none left to wait for commits."""
-    with running_orbit(run) as orbit, orbit.agent("worker", "1"), ExitStack() as stack:
-        # Otherwise, one session could not commit so often. The relay's work does not depend on these settings.
-        orbit.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 0, sync_binlog = 0")
+    with running_orbit(run) as orbit, orbit.agent("worker", "1"), orbit.agent("shop", "1") as shop:
         database = orbit.sandbox.receiver_dsn.database
         orbit.sql(f"CREATE TABLE {database}.placed (order_key VARCHAR(32) PRIMARY KEY, paid BOOL NOT NULL)")
         orbit.sql("CREATE TABLE other_work (n INT AUTO_INCREMENT PRIMARY KEY)")
-        watch = partial(_watch, orbit, stack.enter_context(orbit.agent("shop", "1")), run.scaled(10))
+        watch = partial(_watch, orbit, shop, run.scaled(10))
         run.compare(
             f"{COMMITS_PER_S:,} commits/s of others",
             Side("waiting", partial(watch, "100")),
@@ -52,9 +52,14 @@ def _watch(orbit: Orbit, shop: Agent, seconds: int, connections: str) -> Sample:
 
 def _commit(orbit: Orbit, seconds: int) -> float:
     """Commit at an even pace, and return how long that has really taken."""
-    with admin_cursor(orbit.sandbox.server.admin.with_database(orbit.sandbox.platform_dsn.database)) as cursor:
-        begun = time.monotonic()
-        for number in range(seconds * COMMITS_PER_S):
-            time.sleep(max(0.0, begun + number / COMMITS_PER_S - time.monotonic()))
-            cursor.execute("INSERT INTO other_work () VALUES ()")
+    dsn, begun = orbit.sandbox.server.admin.with_database(orbit.sandbox.platform_dsn.database), time.monotonic()
+
+    def session(first: int) -> None:
+        with admin_cursor(dsn) as cursor:
+            for number in range(first, seconds * COMMITS_PER_S, SESSIONS):
+                time.sleep(max(0.0, begun + number / COMMITS_PER_S - time.monotonic()))
+                cursor.execute("INSERT INTO other_work () VALUES ()")
+
+    with ThreadPoolExecutor(SESSIONS) as pool:
+        list(pool.map(session, range(SESSIONS)))
     return time.monotonic() - begun

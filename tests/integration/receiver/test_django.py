@@ -159,6 +159,11 @@ async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, vari
         assert (await process.ended())[0] == 2
     assert "ORBIT_RECEIVER_DSN" in process.noise[0]
 
+    mistyped = variables | {"DJANGO_SETTINGS_MODULE": f"{SITE}.setings", "ORBIT_RECEIVER_DSN": dsn.render()}
+    async with SiteProcess("work", variables=mistyped, module=None) as process:
+        assert (await process.ended())[0] == 2
+    assert "ModuleNotFoundError" in process.noise[0]
+
     await cancelled_task(api)
     variables |= {"SITE_WITHOUT_APP": "1", "ORBIT_RECEIVER_DSN": dsn.render()}
     async with SiteProcess("consume", variables=variables, module=None) as process:
