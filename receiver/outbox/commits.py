@@ -107,11 +107,19 @@ class CommitWatch:
             while not self._allowance.crowded:
                 now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
                 if now.follows(before):
-                    await self._activity.announce()
+                    await self._announce(lane)
                 elif now != before:
                     return "the server has numbered a transaction differently than expected"
                 before = now
         return _CROWDED
+
+    async def _announce(self, lane: Lane) -> None:
+        # The lane stays in use. As a spare one, it would take the place of a connection that the next task needs.
+        await self._allowance.enter(lane, asyncio.get_running_loop().time() + CALL_S)
+        try:
+            await self._activity.announce()
+        finally:
+            self._allowance.leave(lane)
 
     async def _wait(self, before: Position, transaction: Transaction) -> Position:
         if self._session != transaction.connection_id:
