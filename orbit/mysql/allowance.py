@@ -12,8 +12,9 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-KEPT: Final = 2
-"""So many unused connections stay open, so that a single event waits for no login: one to read, and one to write."""
+KEPT: Final = 3
+"""So many unused connections stay open, so that a single event waits for no login: one to write, and two to read,
+because the relay polls after each COMMIT, just when its writer reads on."""
 SPARE_S: Final = 2.0
 """The others are closed when they have been unused for so long."""
 
