@@ -38,7 +38,7 @@ def measure(run: Run) -> None:
 def _watch(orbit: Orbit, shop: Agent, seconds: int, connections: str) -> Sample:
     account = orbit.sandbox.receiver_dsn
     settings = {"RECEIVER_HANDLER": "bench.agents.on_result:pay", "RECEIVER_MAX_CONNECTIONS": connections}
-    with running_receiver(orbit, shop, **settings) as receiver:
+    with running_receiver(orbit, shop, 1, "consume", **settings) as receiver:
         receiver.resume()
         shop.call("rush", orders=1, concurrency=1)  # a relay that has never had a row would not follow the server
         _commit(orbit, 4)  # until the polls after that order have slowed down
