@@ -86,18 +86,19 @@ class CommitWatch:
         self._allowance = allowance
         self._activity = activity
         self._session = 0
+        self._polls_because: str | None = None
 
     async def run(self) -> Never:
         """Watch until this is cancelled, which closes the connection."""
-        said = None
         while True:
             try:
                 reason = await obstacle(self._lanes, self._allowance) or await self._follow()
             except NotCommitted as error:
-                reason = str(error)
+                reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
             self._activity.doubt()
-            if reason != said:
-                _log.info("relay polls", reason=(said := reason))
+            if reason != self._polls_because:
+                _log.info("relay polls", reason=reason)
+            self._polls_because = reason
             await asyncio.sleep(AGAIN_S)
 
     async def _follow(self) -> str:
@@ -108,12 +109,17 @@ class CommitWatch:
                 now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
                 if now.follows(before):
                     await self._announce(lane)
+                elif now.gtid_mode != before.gtid_mode:
+                    return f"gtid_mode has changed to {now.gtid_mode}"
                 elif now != before:
                     return "the server has numbered a transaction differently than expected"
                 before = now
         return _CROWDED
 
     async def _announce(self, lane: Lane) -> None:
+        if self._polls_because is not None:
+            self._polls_because = None
+            _log.info("relay waits for commits again")
         # The lane stays in use. As a spare one, it would take the place of a connection that the next task needs.
         await self._allowance.enter(lane, asyncio.get_running_loop().time() + CALL_S)
         try:

@@ -33,8 +33,9 @@ async def test_a_receiver_that_can_start_has_no_problems(
     await Store(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
     answer = await ran.one("doctor", variables=variables)
     code, out = answer[:2]
-    names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "binding")
-    assert (code, out.splitlines(), answer.said) == (0, [f"ok       {name}" for name in names], [])
+    names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "relay", "binding")
+    lines = [line.partition(":")[0] for line in out.splitlines()]
+    assert (code, lines, answer.said) == (0, [f"ok       {name}" for name in names], [])
 
     mistyped = await found(variables | {"RECEIVER_HANDLER": "no_such_module:on_result"})
     (why,) = [detail for _, check, detail in mistyped if check == "COMMIT"]
@@ -125,6 +126,6 @@ async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_
         await admin.sql(platform_dsn, change, state, variables["ORBIT_SUBSCRIPTION_ID"])
 
     problems = (await collect(load_consume(variables), None))["problems"]
-    warnings = [detail for _, check, detail in await found(variables) if detail and check != "COMMIT"]
+    warnings = [detail for _, check, detail in await found(variables) if detail and check not in {"COMMIT", "relay"}]
     assert len(problems) == 2
     assert all(warning in problem for warning, problem in zip(warnings, problems, strict=True))
