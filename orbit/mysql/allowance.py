@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Never, Protocol, TypeVar
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
-KEPT: Final = 3
-"""So many unused connections stay open, so that a single event waits for no login: one to write, and two to read,
-because the relay polls after each COMMIT, just when its writer reads on."""
+KEPT: Final = 2
+"""So many unused connections stay open, so that a single event waits for no login: one to read, and one to write."""
 SPARE_S: Final = 2.0
 """The others are closed when they have been unused for so long."""
 
@@ -47,6 +47,7 @@ class Allowance:
         self.most = sys.maxsize if most is None else most
         self.crowded = False
         """Whether the server or the account has ever had no connection left."""
+        self._kept = KEPT
         self._turns = asyncio.Semaphore(self.most)
         self._busy: set[Member] = set()
         self._unused: dict[Member, float] = {}
@@ -89,12 +90,21 @@ class Allowance:
             await asyncio.sleep(random.uniform(pause_s / 2, pause_s))  # noqa: S311 - spreads retries, guards nothing
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
+    @contextmanager
+    def keeping_one_more(self) -> Iterator[None]:
+        """Within this context, `close_spare` leaves one more unused connection open."""
+        self._kept += 1
+        try:
+            yield
+        finally:
+            self._kept -= 1
+
     async def close_spare(self) -> Never:
         """Close the connections that a start or a burst has left, until this is cancelled."""
         clock = asyncio.get_running_loop().time
         while True:
             await asyncio.sleep(SPARE_S / 2)
-            while self._count_unused() > KEPT and clock() - next(iter(self._unused.values())) >= SPARE_S:
+            while self._count_unused() > self._kept and clock() - next(iter(self._unused.values())) >= SPARE_S:
                 await self._close_oldest()
 
     def _count_unused(self) -> int:

@@ -105,15 +105,18 @@ class CommitWatch:
         """Announce commits for as long as they have the predicted numbers. Return why that has ended."""
         async with self._lanes.separate("commits", waits_s=WAIT_S) as lane:
             before = Position(*(await lane.read(lambda tx: tx.fetch(_READ), budget_s=CALL_S))[0])
-            while not self._allowance.crowded:
-                now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
-                if now.follows(before):
-                    await self._announce(lane)
-                elif now.gtid_mode != before.gtid_mode:
-                    return f"gtid_mode has changed to {now.gtid_mode}"
-                elif now != before:
-                    return "the server has numbered a transaction differently than expected"
-                before = now
+            # The relay polls after each COMMIT, just when this process reads on after a COMMIT of its own. With only
+            # one connection to read, an idle receiver would log in again and again.
+            with self._allowance.keeping_one_more():
+                while not self._allowance.crowded:
+                    now = await lane.read(partial(self._wait, before), budget_s=WAIT_S + CALL_S)
+                    if now.follows(before):
+                        await self._announce(lane)
+                    elif now.gtid_mode != before.gtid_mode:
+                        return f"gtid_mode has changed to {now.gtid_mode}"
+                    elif now != before:
+                        return "the server has numbered a transaction differently than expected"
+                    before = now
         return _CROWDED
 
     async def _announce(self, lane: Lane) -> None:

@@ -19,6 +19,8 @@ pytestmark = pytest.mark.long
 
 LIMIT = 15
 TASKS = 90
+IDLE, IDLE_WITH_WAIT = 2, 4
+"""The connections of an idle receiver whose relay polls, and of one whose relay waits for commits."""
 
 
 @pytest.fixture(autouse=True)
@@ -92,6 +94,7 @@ async def test_with_the_setting_they_start_on_a_backlog_and_stay_within_it(
         await make_results(api)
         await each_is_stored_once(receiver, platform_dsn, variables, 2 * TASKS)
         assert [await one.problems() for one in workers] == [{}] * 3
+        await eventually(partial(sessions, receiver), lambda count: count <= 3 * IDLE)
     assert max(one for one in logins if isinstance(one, int)) <= 3 * most
 
 
@@ -101,18 +104,19 @@ async def test_without_the_setting_they_keep_few_and_a_full_account_loses_and_do
     async with AsyncExitStack() as stack:
         for _ in range(3):
             await stack.enter_async_context(Receiver(slow, variables=variables))
-        await eventually(partial(sessions, receiver), lambda count: count <= 6)
+        await eventually(partial(sessions, receiver), lambda count: count <= 3 * IDLE_WITH_WAIT)
         async with AsyncExitStack() as application:
 
             async def connected():
-                with suppress(OperationalError):  # a receiver may have a third one for a moment
+                with suppress(OperationalError):  # a receiver may have one more for a moment
                     return await application.enter_async_context(admin.session(receiver.dsns.run))
 
-            for _ in range(LIMIT - 6):
+            for _ in range(LIMIT - 3 * IDLE_WITH_WAIT):
                 await eventually(connected)
             await make_results(api)
             await each_is_stored_once(receiver, platform_dsn, variables, TASKS)
         assert 1226 in {one.errno for one in logins if isinstance(one, Exception)}
         await make_results(api)
         await each_is_stored_once(receiver, platform_dsn, variables, 2 * TASKS)
-        await eventually(partial(sessions, receiver), lambda count: count <= 6)
+        # At least one has been refused a connection, and no longer waits for commits.
+        await eventually(partial(sessions, receiver), lambda count: count <= IDLE + 2 * IDLE_WITH_WAIT)
