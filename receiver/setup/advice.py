@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
@@ -57,6 +58,8 @@ def for_subscription(error: Exception) -> str:
         return _CREDENTIALS[ErrorCode(error.code)]
     if isinstance(error, TransportError):
         return "check that Orbit runs, ORBIT_URL, and the proxies in front of Orbit"
+    if isinstance(error, HTTPError) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return "ask the operator of Orbit to read the node's log, and to check its database and the proxies"
     return "correct what the message names; `receiver init --subscribe` prints the right subscription"
 
 

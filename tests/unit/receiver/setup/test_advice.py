@@ -32,6 +32,8 @@ def test_only_a_wrong_subscription_is_created_again() -> None:
     assert "events:consume" in todo(403, ErrorCode.PERMISSION_DENIED)
     for other in (
         todo(401, ErrorCode.UNAUTHENTICATED),
+        todo(500, ErrorCode.INTERNAL),
+        todo(503, ErrorCode.UNAVAILABLE),
         for_subscription(TransportError("no answer", outcome_unknown=False)),
     ):
         assert "subscribe" not in other
