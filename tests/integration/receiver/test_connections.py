@@ -118,5 +118,5 @@ async def test_without_the_setting_they_keep_few_and_a_full_account_loses_and_do
         assert 1226 in {one.errno for one in logins if isinstance(one, Exception)}
         await make_results(api)
         await each_is_stored_once(receiver, platform_dsn, variables, 2 * TASKS)
-        # At least one has been refused a connection, and no longer waits for commits.
+        # At least one has been refused a connection, so its relay polls.
         await eventually(partial(sessions, receiver), lambda count: count <= IDLE + 2 * IDLE_WITH_WAIT)
