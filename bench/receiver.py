@@ -89,7 +89,7 @@ class Receiver:
         return process.pid
 
     def end(self) -> None:
-        """End the processes, and delete the subscription's deliveries."""
+        """End the processes, and pause the subscription."""
         for process in self._processes:
             process.end()
         self.pause()

@@ -7,7 +7,7 @@ replaces its worker.
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -18,7 +18,7 @@ from bench.peers.procrastinate import running_procrastinate
 from bench.receiver import running_receiver
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterator
 
     from bench.harness.agent import Agent
     from bench.harness.system import System
@@ -27,37 +27,42 @@ AT_A_TIME: Final = 32
 
 
 def measure(run: Run) -> None:
-    """Compare under load, and with one order at a time."""
+    """Compare under load, and with one order at a time. New cases go last: BENCH_AGAINST pairs them in order."""
     orders = run.scaled(3_000, least=AT_A_TIME)
-    with ExitStack() as stack:
-        orbit, other = stack.enter_context(running_orbit(run)), stack.enter_context(running_procrastinate(run))
+    load = {f"{AT_A_TIME} at a time": partial(_rush, orders)}
+    every = load | {
+        "idle, 50 ms between orders": partial(_trickle, max(2, orders // 100), 0.05),
+        "idle, 3 s between orders": partial(_trickle, max(1, orders // 1000), 3),
+    }
+    with (
+        running_procrastinate(run) as other,
+        other.agent("procrastinate_shop", str(AT_A_TIME)) as other_shop,
+        other.agent("procrastinate_worker", str(AT_A_TIME)),
+    ):
+        _rush(100, other, other_shop)  # opens connections
+        for suffix, command, handler, cases in (
+            ("", "consume", "bench.agents.on_result:pay", every),
+            (", batch handler", "consume", "bench.agents.on_result:payments", load),
+            (", receiver work", "work", "bench.agents.app:app", every),
+        ):
+            with _running_shop(run, command, handler) as (orbit, shop):
+                for case, how in cases.items():
+                    reference = Side("procrastinate", partial(how, other, other_shop))
+                    run.compare(case + suffix, Side("Orbit", partial(how, orbit, shop)), reference)
+
+
+@contextmanager
+def _running_shop(run: Run, command: str, handler: str) -> Iterator[tuple[System, Agent]]:
+    """Start a new platform, because an earlier receiver's subscription would still get a delivery of each result."""
+    with running_orbit(run) as orbit, ExitStack() as stack:
         table = f"{orbit.sandbox.receiver_dsn.database}.placed"
         orbit.sql(f"CREATE TABLE {table} (order_key VARCHAR(32) PRIMARY KEY, paid BOOL NOT NULL)")
         shop = stack.enter_context(orbit.agent("shop", str(AT_A_TIME)))
-        other_shop = stack.enter_context(other.agent("procrastinate_shop", str(AT_A_TIME)))
-        stack.enter_context(other.agent("procrastinate_worker", str(AT_A_TIME)))
-
-        def compare(case: str, how: Callable[[System, Agent], Sample]) -> None:
-            run.compare(
-                case, Side("Orbit", partial(how, orbit, shop)), Side("procrastinate", partial(how, other, other_shop))
-            )
-
-        def compare_all(suffix: str) -> None:
-            _rush(100, orbit, shop)
-            compare(f"{AT_A_TIME} at a time{suffix}", partial(_rush, orders))
-            compare(f"idle, 50 ms between orders{suffix}", partial(_trickle, max(2, orders // 100), 0.05))
-            compare(f"idle, 3 s between orders{suffix}", partial(_trickle, max(1, orders // 1000), 3))
-
-        receiver = partial(running_receiver, orbit, shop)
-        _rush(100, other, other_shop)  # opens connections
-        with receiver(1, "work", RECEIVER_NAME="app", RECEIVER_HANDLER="bench.agents.app:app"):
-            compare_all(", receiver work")
-        stack.enter_context(orbit.agent("worker", str(AT_A_TIME)))
-        with receiver(RECEIVER_HANDLER="bench.agents.on_result:pay"):
-            compare_all("")
-        with receiver(RECEIVER_NAME="batched", RECEIVER_HANDLER="bench.agents.on_result:payments"):
-            _rush(100, orbit, shop)
-            compare(f"{AT_A_TIME} at a time, batch handler", partial(_rush, orders))
+        if command == "consume":
+            stack.enter_context(orbit.agent("worker", str(AT_A_TIME)))
+        stack.enter_context(running_receiver(orbit, shop, 1, command, RECEIVER_HANDLER=handler))
+        _rush(100, orbit, shop)
+        yield orbit, shop
 
 
 def _rush(orders: int, system: System, shop: Agent) -> Sample:

@@ -29,11 +29,13 @@ class Against(Run):
         self.file = f"{name}-against-{commit}.json"
         self._code = code
         self._commit = commit
+        self._has_more = True
 
     def compare(self, case: str, subject: Side, reference: Side) -> None:
         """Compare the subject with its older version, instead of the benchmark's reference."""
-        ready = self._code.call("next")["case"]
+        ready = self._code.call("next")["case"] if self._has_more else None
         if ready is None:
+            self._has_more = False  # the old code would end at another request
             self.say(f"{case}: {self._commit} does not have this case")
             return
         if ready != case:
