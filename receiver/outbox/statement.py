@@ -104,7 +104,7 @@ INSERT: Final = _insert(bindparam("priority")).values(
     request=bindparam("request_hex", type_=_HEX),
     **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
 )
-"""Its parameters are those of `row_of`."""
+"""The INSERT of a task, with the values of `row_of` as its parameters."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> Insert:
