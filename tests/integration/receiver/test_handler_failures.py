@@ -54,8 +54,8 @@ class Shop:
         self.sql, self.api, self.platform, self.variables = bench.sql, api, platform, variables
         self.dsn, self.subscription_id = bench.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
 
-    async def until(self, condition):
-        return await until_deliveries(self.platform, self.subscription_id, condition, within_s=90)
+    async def until(self, condition, within_s=90):
+        return await until_deliveries(self.platform, self.subscription_id, condition, within_s=within_s)
 
     async def counted(self):
         return {row["task_id"]: row["results"] for row in await self.sql("SELECT * FROM orders")}
@@ -151,6 +151,7 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
+@pytest.mark.timeout(480)
 @pytest.mark.parametrize(
     ("bad", "window"), [(20, 4), pytest.param(300, 1000, marks=pytest.mark.long)], ids=["the window", "the receiver"]
 )
@@ -159,7 +160,8 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
     failing = await shop.results(bad, "raises")
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
-        await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows))
+        # Older events go first, so on a busy machine the last one comes again only after some 1,100 failed calls.
+        await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows), within_s=300)
         await shop.stored_at_first_attempt(process, await shop.results(20))
         await process.logged(message("handler works again"))
         assert {entry["task_id"] for entry in await shop.quarantine(bad)} == set(failing)
