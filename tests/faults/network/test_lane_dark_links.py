@@ -194,15 +194,31 @@ async def test_a_cancellation_during_a_rollback_is_not_swallowed(bench: LaneBenc
         await _works_again(lane, proxy)
 
 
-async def test_while_closing(bench: LaneBench) -> None:
-    async with proxied_lane(bench, replace(DEFAULT_TIMES, cleanup_s=0.1)) as (proxy, lane):
+async def _darken(proxy: MySQLProxy) -> None:
+    # The next connection makes all of them silent.
+    armed = proxy.arm(DarkLink())
+    _, other = await asyncio.open_connection("127.0.0.1", proxy.port)
+    await armed.wait(PATIENCE_S)
+    other.close()
+
+
+async def test_closing_waits_for_no_answer(bench: LaneBench) -> None:
+    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
         await lane.open()
-        # The next connection makes all of them silent.
-        armed = proxy.arm(DarkLink())
-        _, other = await asyncio.open_connection("127.0.0.1", proxy.port)
-        await armed.wait(PATIENCE_S)
-        other.close()
-        await lane.close()
+        await _darken(proxy)
+        await settled(asyncio.create_task(lane.close()))
+        proxy.heal()
+
+
+async def test_closing_ends_by_its_limit_if_the_link_takes_nothing_more(bench: LaneBench) -> None:
+    async with proxied_lane(bench, TIMES) as (proxy, lane):
+        await lane.open()
+        await _darken(proxy)
+        # No call leaves anything unsent, so the test fills the buffers itself.
+        lane._connection._writer.write(bytes(24_000_000))
+        closing = asyncio.create_task(lane.close())
+        await time_out(TIMES.cleanup_s)
+        await settled(closing)
         proxy.heal()
 
 

@@ -2,16 +2,10 @@
 
 import pytest
 
-from tests.support.processes.forked_shell import ForkedShell, forking
-
-
-@pytest.fixture(scope="module")
-async def orbit_parent():
-    async with forking() as process:
-        yield process
+from tests.support.processes.shell import Shell
 
 
 @pytest.fixture
-def orbit(orbit_parent, tmp_path, node, credentials):
+def orbit(tmp_path, node, credentials):
     """Runs `orbit` with this test's credential."""
-    return ForkedShell(orbit_parent, tmp_path, node.base_url, credentials)
+    return Shell(tmp_path, node.base_url, credentials)

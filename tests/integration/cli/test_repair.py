@@ -15,7 +15,6 @@ from orbit.protocol.worker.attempt import Outcome
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.platform.rows import rows
-from tests.support.processes.forked_shell import ForkedShell
 from tests.support.processes.shell import Shell
 from tests.support.processes.waiting import until
 from tests.support.wire.worker_client import report
@@ -50,7 +49,7 @@ async def retries(node, api):
 
 
 @pytest.fixture
-def through(orbit_parent, tmp_path, node, api, credentials):
+def through(tmp_path, node, api, credentials):
     """Runs `orbit` behind a proxy. `answer` gets each request's line and a function that asks the node."""
 
     @asynccontextmanager
@@ -72,7 +71,7 @@ def through(orbit_parent, tmp_path, node, api, credentials):
 
         async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
             url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            yield ForkedShell(orbit_parent, tmp_path, url, credentials)
+            yield Shell(tmp_path, url, credentials)
 
     return proxied
 
@@ -269,9 +268,9 @@ async def test_a_signal_is_answered_with_how_far_the_command_has_come(through, f
     assert (process.returncode, said.decode().splitlines()[-2:]) == (130, [says, "error: interrupted"])
 
 
-async def test_a_weak_credential_is_told_what_it_lacks(orbit_parent, tmp_path, node, platform_dsn):
+async def test_a_weak_credential_is_told_what_it_lacks(tmp_path, node, platform_dsn):
     weak = await fresh_credentials(platform_dsn, task_access=False)
-    orbit = ForkedShell(orbit_parent, tmp_path, node.base_url, weak)
+    orbit = Shell(tmp_path, node.base_url, weak)
     await orbit("task", "submit", "text.normalize", "--payload", "1")
     await orbit("task", "cancel", "--all")
     done = await orbit(*RETRY_ALL, "--state", "cancelled")

@@ -28,6 +28,7 @@ from orbit.server.run.bootstrap import bootstrap
 from orbit.server.run.serve import listener, server
 from orbit.server.wake import Wake
 from tests.support.checkout import ROOT
+from tests.support.processes.forked import python
 from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
@@ -235,10 +236,10 @@ class NodeProcess:
         *,
         lanes: int = 4,
         options: Sequence[str] = (),
-        program: Sequence[str] = (str(ROOT / "cmd" / "orbit"),),
+        program: Sequence[str] | None = None,
     ) -> None:
-        """`options` are additional options of `orbit serve`. `program` is what Python runs, for a node with other
-        limits."""
+        """`options` are additional options of `orbit serve`. `program` is what Python runs from nothing, for a node
+        with other limits."""
         self._dsn = dsn
         self._program = program
         self._options = ("--lanes", str(lanes), *options)
@@ -265,14 +266,19 @@ class NodeProcess:
     async def start(self) -> None:
         """Start it and wait until it listens. After a restart, it has the same port as before."""
         listen = self.base_url.removeprefix("http://") or "127.0.0.1:0"
-        self._process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            *(*self._program, "serve", "--listen", listen, *self._options),
-            env={**os.environ, "PYTHONPATH": str(ROOT), "ORBIT_MYSQL_DSN": self._dsn.render()},
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-        )
+        arguments = ("serve", "--listen", listen, *self._options)
+        environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+        environ["ORBIT_MYSQL_DSN"] = self._dsn.render()
+        if self._program is None:
+            self._process = await python("cmd/orbit", *arguments, env=environ)
+        else:
+            self._process = await asyncio.create_subprocess_exec(
+                *(sys.executable, *self._program, *arguments),
+                env={**environ, "PYTHONPATH": str(ROOT)},
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
         self._log = asyncio.create_task(self._collect(self._process), name="node-log")
         assert self._process.stdout is not None
         try:

@@ -6,12 +6,11 @@ import asyncio
 import json
 import os
 import pty
-import sys
 import termios
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from tests.support.checkout import ROOT
+from tests.support.processes.forked import Forked, python
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -72,18 +71,10 @@ class Shell:
         return written.decode().splitlines()
 
     @asynccontextmanager
-    async def open(
-        self, *arguments: str, stdout: int = asyncio.subprocess.PIPE
-    ) -> AsyncIterator[asyncio.subprocess.Process]:
+    async def open(self, *arguments: str, stdout: int = asyncio.subprocess.PIPE) -> AsyncIterator[Forked]:
         """Run a command while inside."""
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            *(str(ROOT / "cmd" / "orbit"), *arguments),
-            env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **self._variables},
-            stdin=asyncio.subprocess.PIPE,
-            stdout=stdout,
-            stderr=asyncio.subprocess.PIPE,
-        )
+        environ = {"PATH": os.environ["PATH"], **self._variables}
+        process = await python("cmd/orbit", *arguments, env=environ, stdin=asyncio.subprocess.PIPE, stdout=stdout)
         try:
             yield process
         finally:

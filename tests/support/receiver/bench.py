@@ -19,15 +19,17 @@ from receiver.inbox.store import Store
 from receiver.setup.install import init
 from receiver.setup.probe import Probe
 from tests.support.database import admin
+from tests.support.database.reused import ReusedDatabase, install
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.company import STRANGER, InCompany
 from tests.support.wire.events import QUEUE
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
+    from orbit.sandbox import MySQLServer
     from tests.support.database.servers import ReceiverDSNs
 
 NAME = "task-result-view"
@@ -153,11 +155,26 @@ async def bench(dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
         yield Bench(dsns, stack)
 
 
+@pytest.fixture(scope="session")
+def reused_database(receiver_server: MySQLServer) -> ReusedDatabase:
+    return ReusedDatabase(receiver_server)
+
+
 @pytest.fixture
-async def receiver(receiver_dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
+def installed_dsns(request: pytest.FixtureRequest, reused_database: ReusedDatabase) -> Iterator[ReceiverDSNs]:
+    """The accounts of a database with empty tables. It is a new one if the test also uses `receiver_dsns`."""
+    if "receiver_dsns" in request.fixturenames:
+        yield install(request.getfixturevalue("receiver_dsns"))
+    else:
+        with reused_database.lent() as dsns:
+            yield dsns
+
+
+@pytest.fixture
+async def receiver(installed_dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
     """A receiver's database with its tables, for one test."""
-    async with bench(receiver_dsns) as made:
-        yield made
+    async with AsyncExitStack() as stack:
+        yield Bench(installed_dsns, stack)
 
 
 @pytest.fixture(params=[Store, InCompany], ids=["alone", "grouped"])

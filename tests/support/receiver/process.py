@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from orbit.protocol.json.values import new_id
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
+from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
 from tests.support.wire.events import QUEUE
 
@@ -36,6 +37,8 @@ class ReceiverProcess:
     def __init__(self, *command: str, variables: Mapping[str, str], module: str | None = None) -> None:
         program = ("cmd/receiver",) if module is None else ("-m", module)
         self._command = (sys.executable, *program, *command)
+        # Other modules are applications, which decide themselves what is imported first.
+        self._forks = module is None or module.startswith(f"{__package__}.")
         self._variables = dict(variables)
         self._process: asyncio.subprocess.Process | None = None
         self._reading: asyncio.Task[None] | None = None
@@ -44,14 +47,18 @@ class ReceiverProcess:
         self.noise: list[str] = []
 
     async def __aenter__(self) -> Self:
-        self._process = await asyncio.create_subprocess_exec(
-            *self._command,
-            cwd=ROOT,
-            env={"PATH": os.environ["PATH"], **self._variables},
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-        )
+        environ = {"PATH": os.environ["PATH"], **self._variables}
+        if self._forks and self._command[0] == sys.executable:
+            self._process = await python(*self._command[1:], env=environ)
+        else:
+            self._process = await asyncio.create_subprocess_exec(
+                *self._command,
+                cwd=ROOT,
+                env=environ,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
         self._reading = asyncio.create_task(self._read(self._process), name="receiver-log")
         return self
 

@@ -1,0 +1,82 @@
+"""A receiver's database that goes from test to test, because making and dropping one takes longer than most tests."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+import pymysql
+
+from orbit.sandbox.mysql.server import admin_cursor
+from receiver.inbox.schema import metadata
+from receiver.setup.install import init
+from tests.support.database.servers import ReceiverDSNs, receiver_accounts
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit.sandbox import Database, MySQLServer
+
+# How often the server was asked to change a definition or an account. A table that a test has added is easy to drop.
+_DEFINITIONS = """
+    SHOW GLOBAL STATUS WHERE Variable_name <> 'Com_create_table'
+    AND Variable_name REGEXP '^Com_(alter|analyze|create|drop|grant|optimize|rename|revoke|set_password|truncate)'
+"""
+
+
+class ReusedDatabase:
+    """Lends a database with empty tables, as `receiver init` makes them, and with no session.
+
+    If anything but rows and added tables may have changed meanwhile, the next test gets a new one. All calls block.
+    """
+
+    def __init__(self, server: MySQLServer) -> None:
+        self._server = server
+        self._spare: tuple[Database, ReceiverDSNs] | None = None
+
+    @contextmanager
+    def lent(self) -> Iterator[ReceiverDSNs]:
+        (database, dsns), self._spare = self._spare or self._new(), None
+        with admin_cursor(database.admin) as cursor:
+            before = _definitions(cursor)
+        yield dsns
+        with admin_cursor(self._server.admin) as cursor:
+            if before and _definitions(cursor) == before:  # seekdb does not count
+                _empty(cursor, database.name)
+                self._spare = database, dsns
+                return
+        self._server.drop_database(database)
+
+    def _new(self) -> tuple[Database, ReceiverDSNs]:
+        database = self._server.create_database("receiver")
+        return database, install(receiver_accounts(self._server, database))
+
+
+def install(dsns: ReceiverDSNs) -> ReceiverDSNs:
+    """Create the tables with the account that may only CREATE."""
+    # `asyncio.run` would take the test file's event loop from this thread.
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        assert runner.run(init(dsns.init)) == 0
+    return dsns
+
+
+def _definitions(cursor) -> tuple[tuple[str, str], ...]:
+    cursor.execute(_DEFINITIONS)
+    return cursor.fetchall()
+
+
+def _empty(cursor, database: str) -> None:
+    cursor.execute("SELECT id FROM performance_schema.processlist WHERE db = %s", (database,))
+    for (session,) in cursor.fetchall():
+        with suppress(pymysql.OperationalError):  # it has ended meanwhile
+            cursor.execute("KILL CONNECTION %s", (session,))
+    cursor.execute(f"USE `{database}`")
+    cursor.execute("SET foreign_key_checks = 0")
+    cursor.execute("SHOW TABLES")
+    tables = [table for (table,) in cursor.fetchall()]
+    # This waits for the sessions that were killed, one of which may still be committing.
+    cursor.execute("LOCK TABLES " + ", ".join(f"`{table}` WRITE" for table in tables))
+    for table in tables:
+        cursor.execute(f"DELETE FROM `{table}`" if table in metadata.tables else f"DROP TABLE `{table}`")
+    cursor.execute("UNLOCK TABLES")
