@@ -20,8 +20,9 @@ Each imports only what stands below it.
 It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. In `orbit`, only the launcher loads it.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from orbit.runtime.exports import lazy_exports
 
 __all__ = [
     "App",
@@ -36,38 +37,25 @@ __all__ = [
     "outbox",
 ]
 
-_MODULES = {
-    "App": "receiver.app.definition",
-    "BindingRefused": "receiver.setup.binding",
-    "Event": "orbit.protocol.events.event",
-    "Receiver": "receiver.service",
-    "Router": "receiver.handler.router",
-    "SyncTransaction": "receiver.handler.transaction",
-    "Transaction": "receiver.handler.call",
-    "include_name": "receiver.inbox.schema",
-    "metadata": "receiver.inbox.schema",
-}
-
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver import outbox
     from receiver.app.definition import App
-    from receiver.handler.call import Transaction
     from receiver.handler.router import Router
-    from receiver.handler.transaction import SyncTransaction
+    from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.inbox.schema import include_name, metadata
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
 else:
-
-    def __getattr__(name: str) -> object:
-        """Import a public name when it is used, so that no command waits for modules that it does not need."""
-        if name == "outbox":
-            return import_module("receiver.outbox")
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_MODULES[name]), name)
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit.protocol.events.event": "Event",
+            "receiver.app.definition": "App",
+            "receiver.handler.router": "Router",
+            "receiver.handler.transaction": "SyncTransaction Transaction",
+            "receiver.inbox.schema": "include_name metadata",
+            "receiver.service": "Receiver",
+            "receiver.setup.binding": "BindingRefused",
+        },
+    )

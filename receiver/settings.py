@@ -24,6 +24,7 @@ from orbit.sdk.usercode.named import is_named
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
+from receiver.inbox import names
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 
-DEFAULT_NAME: Final = "task-result-view"
+DEFAULT_NAME: Final = names.DEFAULT_NAME
 UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4

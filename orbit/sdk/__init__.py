@@ -16,106 +16,176 @@ It needs no database driver and nothing from the server. docs/reference/sdk.md e
 
 from __future__ import annotations
 
-from orbit.network.trust import ClientCertificate
-from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
-from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
-from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
-from orbit.protocol.http.batch import TaskSubmitted
-from orbit.protocol.http.causes import TaskCause, TaskCauses
-from orbit.protocol.http.changes import BindSubscription
-from orbit.protocol.http.failures import FailureGroup, Failures
-from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
-from orbit.protocol.http.permissions import Permissions
-from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
-from orbit.protocol.http.schedules import (
-    CatchUp,
-    DeclareSchedule,
-    Overlap,
-    Schedule,
-    ScheduleDeleted,
-    SchedulePage,
-    ScheduleSummary,
-    Skipped,
-    TaskTemplate,
-)
-from orbit.protocol.http.tasks import (
-    Binding,
-    CreateSubscription,
-    DeliveryPage,
-    DeliveryRecord,
-    DeliveryState,
-    EventType,
-    Queue,
-    QueueLimits,
-    QueuePage,
-    RecoverySafety,
-    Resolution,
-    ResolveTask,
-    RetryPolicy,
-    SubmitTask,
-    Subscription,
-    SubscriptionPage,
-    Task,
-    TaskAccepted,
-    TaskOutline,
-    TaskPage,
-    TaskRetryPolicy,
-    TaskState,
-    TaskSummary,
-)
-from orbit.protocol.json.values import Secret
-from orbit.protocol.limits import Limits
-from orbit.protocol.trace import TraceContext
-from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
-from orbit.protocol.worker.attempt import Attempt, AttemptState, Disposition, Finish, Lease, Operation, Outcome, Receipt
-from orbit.protocol.worker.frames import Capability, Welcome
-from orbit.sdk.client import OrbitClient, new_operation_key
-from orbit.sdk.errors import (
-    Disconnected,
-    DuplicateMessage,
-    HTTPError,
-    InvalidConfiguration,
-    InvalidRequest,
-    InvalidResponse,
-    NoAnswer,
-    NotSent,
-    OrbitError,
-    ProtocolMismatch,
-    ProxyError,
-    Refused,
-    SessionRefused,
-    TaskNotSucceeded,
-    TransportError,
-    Unavailable,
-    UnexpectedResult,
-    WorkerBackpressure,
-    WorkerBusy,
-    WorkerClosed,
-    WorkerDisconnected,
-    WorkerError,
-    WorkerProtocolError,
-    WorkerTimeout,
-    WrongQueue,
-)
-from orbit.sdk.events.book import ConsumerCounts
-from orbit.sdk.events.consumer import EventConsumer
-from orbit.sdk.events.handling import Delivery, Handler, InvalidDelivery, RetryLater
-from orbit.sdk.handle import TaskHandle
-from orbit.sdk.http.credentials import Credentials
-from orbit.sdk.http.tasks import SubmitResult
-from orbit.sdk.runner.counts import RunnerCounts
-from orbit.sdk.runner.handlers import Cancelled, StopReason, TaskContext, WorkerCancelled, WorkerFailure
-from orbit.sdk.runner.health import Health
-from orbit.sdk.runner.service import WorkerRunner
-from orbit.sdk.schedules import Occurrence
-from orbit.sdk.session.supervise import Timing
-from orbit.sdk.worker.connection import (
-    WorkerConnection,
-    WorkerRegistration,
-    new_worker_message_id,
-    new_worker_registration,
-)
-from orbit.sdk.worker.lease import WorkerLease, WorkerResult
+from typing import TYPE_CHECKING
+
+from orbit.runtime.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from orbit.network.trust import ClientCertificate
+    from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
+    from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
+    from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
+    from orbit.protocol.http.batch import TaskSubmitted
+    from orbit.protocol.http.causes import TaskCause, TaskCauses
+    from orbit.protocol.http.changes import BindSubscription
+    from orbit.protocol.http.failures import FailureGroup, Failures
+    from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
+    from orbit.protocol.http.permissions import Permissions
+    from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
+    from orbit.protocol.http.schedules import (
+        CatchUp,
+        DeclareSchedule,
+        Overlap,
+        Schedule,
+        ScheduleDeleted,
+        SchedulePage,
+        ScheduleSummary,
+        Skipped,
+        TaskTemplate,
+    )
+    from orbit.protocol.http.tasks import (
+        Binding,
+        CreateSubscription,
+        DeliveryPage,
+        DeliveryRecord,
+        DeliveryState,
+        EventType,
+        Queue,
+        QueueLimits,
+        QueuePage,
+        RecoverySafety,
+        Resolution,
+        ResolveTask,
+        RetryPolicy,
+        SubmitTask,
+        Subscription,
+        SubscriptionPage,
+        Task,
+        TaskAccepted,
+        TaskOutline,
+        TaskPage,
+        TaskRetryPolicy,
+        TaskState,
+        TaskSummary,
+    )
+    from orbit.protocol.json.values import Secret
+    from orbit.protocol.limits import Limits
+    from orbit.protocol.trace import TraceContext
+    from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
+    from orbit.protocol.worker.attempt import (
+        Attempt,
+        AttemptState,
+        Disposition,
+        Finish,
+        Lease,
+        Operation,
+        Outcome,
+        Receipt,
+    )
+    from orbit.protocol.worker.frames import Capability, Welcome
+    from orbit.sdk.client import OrbitClient, new_operation_key
+    from orbit.sdk.errors import (
+        Disconnected,
+        DuplicateMessage,
+        HTTPError,
+        InvalidConfiguration,
+        InvalidRequest,
+        InvalidResponse,
+        NoAnswer,
+        NotSent,
+        OrbitError,
+        ProtocolMismatch,
+        ProxyError,
+        Refused,
+        SessionRefused,
+        TaskNotSucceeded,
+        TransportError,
+        Unavailable,
+        UnexpectedResult,
+        WorkerBackpressure,
+        WorkerBusy,
+        WorkerClosed,
+        WorkerDisconnected,
+        WorkerError,
+        WorkerProtocolError,
+        WorkerTimeout,
+        WrongQueue,
+    )
+    from orbit.sdk.events.book import ConsumerCounts
+    from orbit.sdk.events.consumer import EventConsumer
+    from orbit.sdk.events.handling import Delivery, Handler, InvalidDelivery, RetryLater
+    from orbit.sdk.handle import TaskHandle
+    from orbit.sdk.http.credentials import Credentials
+    from orbit.sdk.http.tasks import SubmitResult
+    from orbit.sdk.runner.counts import RunnerCounts
+    from orbit.sdk.runner.handlers import Cancelled, StopReason, TaskContext, WorkerCancelled, WorkerFailure
+    from orbit.sdk.runner.health import Health
+    from orbit.sdk.runner.service import WorkerRunner
+    from orbit.sdk.schedules import Occurrence
+    from orbit.sdk.session.supervise import Timing
+    from orbit.sdk.worker.connection import (
+        WorkerConnection,
+        WorkerRegistration,
+        new_worker_message_id,
+        new_worker_registration,
+    )
+    from orbit.sdk.worker.lease import WorkerLease, WorkerResult
+else:
+    # A module that only needs WorkerFailure must not wait for the HTTP client and the WebSockets.
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit.network.trust": "ClientCertificate",
+            "orbit.protocol.errors": "ErrorCode InvalidJSON InvalidValue",
+            "orbit.protocol.events.event": "RESULT_EVENT_TYPES Event",
+            "orbit.protocol.http.acknowledged": "AcknowledgedPage Checkpoint",
+            "orbit.protocol.http.batch": "TaskSubmitted",
+            "orbit.protocol.http.causes": "TaskCause TaskCauses",
+            "orbit.protocol.http.changes": "BindSubscription",
+            "orbit.protocol.http.failures": "FailureGroup Failures",
+            "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
+            "orbit.protocol.http.permissions": "Permissions",
+            "orbit.protocol.http.replay": "EventTexts RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource",
+            "orbit.protocol.http.schedules": (
+                "CatchUp DeclareSchedule Overlap Schedule ScheduleDeleted SchedulePage ScheduleSummary Skipped"
+                " TaskTemplate"
+            ),
+            "orbit.protocol.http.tasks": (
+                "Binding CreateSubscription DeliveryPage DeliveryRecord DeliveryState EventType Queue QueueLimits"
+                " QueuePage RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription SubscriptionPage"
+                " Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary"
+            ),
+            "orbit.protocol.json.values": "Secret",
+            "orbit.protocol.limits": "Limits",
+            "orbit.protocol.trace": "TraceContext",
+            "orbit.protocol.worker.assignment": "AssignedTask Assignment Cancellation",
+            "orbit.protocol.worker.attempt": "Attempt AttemptState Disposition Finish Lease Operation Outcome Receipt",
+            "orbit.protocol.worker.frames": "Capability Welcome",
+            "orbit.sdk.client": "OrbitClient new_operation_key",
+            "orbit.sdk.errors": (
+                "Disconnected DuplicateMessage HTTPError InvalidConfiguration InvalidRequest InvalidResponse NoAnswer"
+                " NotSent OrbitError ProtocolMismatch ProxyError Refused SessionRefused TaskNotSucceeded"
+                " TransportError Unavailable UnexpectedResult WorkerBackpressure WorkerBusy WorkerClosed"
+                " WorkerDisconnected WorkerError WorkerProtocolError WorkerTimeout WrongQueue"
+            ),
+            "orbit.sdk.events.book": "ConsumerCounts",
+            "orbit.sdk.events.consumer": "EventConsumer",
+            "orbit.sdk.events.handling": "Delivery Handler InvalidDelivery RetryLater",
+            "orbit.sdk.handle": "TaskHandle",
+            "orbit.sdk.http.credentials": "Credentials",
+            "orbit.sdk.http.tasks": "SubmitResult",
+            "orbit.sdk.runner.counts": "RunnerCounts",
+            "orbit.sdk.runner.handlers": "Cancelled StopReason TaskContext WorkerCancelled WorkerFailure",
+            "orbit.sdk.runner.health": "Health",
+            "orbit.sdk.runner.service": "WorkerRunner",
+            "orbit.sdk.schedules": "Occurrence",
+            "orbit.sdk.session.supervise": "Timing",
+            "orbit.sdk.worker.connection": (
+                "WorkerConnection WorkerRegistration new_worker_message_id new_worker_registration"
+            ),
+            "orbit.sdk.worker.lease": "WorkerLease WorkerResult",
+        },
+    )
 
 __all__ = [
     "RESULT_EVENT_TYPES",

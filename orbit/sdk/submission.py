@@ -29,20 +29,20 @@ def task_of(
     handler: str,
     payload: object,
     *,
-    labels: dict[str, str] | None,
-    version: str,
-    payload_version: str,
-    max_attempts: int,
-    idempotent: bool,
-    priority: int,
-    concurrency_key: str | None,
-    timeout_s: float | timedelta,
-    attempt_timeout_s: float | timedelta,
-    delay_s: float | timedelta,
+    labels: dict[str, str] | None = None,
+    version: str = "v1",
+    payload_version: str = "v1",
+    max_attempts: int = 1,
+    idempotent: bool = False,
+    priority: int = 0,
+    concurrency_key: str | None = None,
+    timeout_s: float | timedelta = 3_600,
+    attempt_timeout_s: float | timedelta = 300,
+    delay_s: float | timedelta = 0,
     not_before: object = None,
     limits: Limits = _LIMITS,
 ) -> SubmitTask:
-    """Build the request. Raises InvalidRequest."""
+    """Build the request, with the defaults of `OrbitClient.submit`. Raises InvalidRequest."""
     if not_before is not None and delay_s:
         raise InvalidRequest("give delay_s or not_before, not both")
     # The checks of a payload need many times the memory of its text, so one that no request can hold is refused first.

@@ -14,7 +14,6 @@ session.execute(charge.statement(Charge(1999), key="order-17"))
 from __future__ import annotations
 
 import inspect
-import sys
 import typing
 from functools import update_wrapper, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
@@ -23,14 +22,15 @@ import msgspec
 
 from orbit.protocol.http.tasks import Name
 from orbit.protocol.worker.frames import CAPABILITIES_MAX
+from orbit.runtime.extras import load
 from orbit.runtime.settings import SettingsError
-from orbit.sdk import InvalidConfiguration, InvalidRequest, WorkerRunner
+from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import register
+from orbit.sdk.runner.service import WorkerRunner, renew_worker
 from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.handler.router import STATES, Router
 from receiver.outbox.request import Options, row_of
-from receiver.outbox.statement import statement_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
@@ -102,7 +102,10 @@ class Task(Generic[T, R, F]):
         The options replace those of the definition. Raises InvalidRequest, also if the worker would refuse the payload.
         """
         self._check(payload)
-        return statement_of(row_of(self.name, payload, key, self._with(options)))
+        insert: Insert = load("receiver.outbox.statement:statement_of")(
+            row_of(self.name, payload, key, self._with(options))
+        )
+        return insert
 
     @overload
     def on_success(self, function: Callable[[Any, Event, R], V], /) -> Callable[[Any, Event, R], V]: ...
@@ -188,18 +191,16 @@ class App(Router, WorkerRunner):
         """A worker runs at most `concurrency` tasks at a time."""
         Router.__init__(self)
         WorkerRunner.__init__(self, concurrency=concurrency)
-        caller = sys._getframe(1)  # noqa: SLF001 - the documented way
-        self._line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
         self.tasks: list[Task[Any, Any, Any]] = []
 
     @property
     def concurrency(self) -> int:
         """How many tasks a worker runs at a time. A change only counts before the worker starts."""
-        return self._concurrency
+        return self._registry.concurrency
 
     @concurrency.setter
     def concurrency(self, most: int) -> None:
-        self._concurrency = most
+        self._registry.set_concurrency(most)
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -208,7 +209,7 @@ class App(Router, WorkerRunner):
             self.discover()
         except SettingsError as error:
             raise InvalidConfiguration(str(error)) from None
-        return self._handlers
+        return self._registry.handlers
 
     def task(self, name: str, **options: Unpack[TaskOptions]) -> _Decorator:
         """Return a decorator that defines a task. Its function takes `()`, `(payload)` or `(payload, context)`.
@@ -221,19 +222,20 @@ class App(Router, WorkerRunner):
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task: Task[Any, Any, Any] = Task(self, name, function, options)
-            if len(self._handlers) == CAPABILITIES_MAX:
+            if len(self._registry.handlers) == CAPABILITIES_MAX:
                 raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
-            self._register(task.handler)
-            self._routes.setdefault(name, {})  # without a function, its results are just stored
+            self._registry.add(task.handler)
+            self._expect(name)
             self.tasks.append(task)
             return task
 
         return typing.cast("_Decorator", define)
 
     async def run(self, client: OrbitClient) -> RunnerCounts:
-        """Run the tasks, as any WorkerRunner does. Their results need a receiver."""
+        """Run the tasks, as any WorkerRunner does, but any number of times. Their results need a receiver."""
         if not self.handlers:
             raise InvalidConfiguration("the app has no tasks; define them with @app.task, with Django in a tasks.py")
+        renew_worker(self)
         return await super().run(client)
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from orbit.runtime.process.loop import run
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import OrbitClient
+from orbit.sdk.runner.program import serve_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -37,7 +38,7 @@ async def working(runner: WorkerRunner, settings: Settings, shutdown: Shutdown, 
         for future, event in ((drain, own.drain), (hard, own.hard)):
             asyncio.wrap_future(future).add_done_callback(lambda _, event=event: event.set())  # type: ignore[misc]
         async with OrbitClient(settings.url, settings.credentials) as client:
-            await runner._serve(client, own, drain_s)  # noqa: SLF001 - `serve`, but the signals are the receiver's
+            await serve_until(runner, client, own, drain_s)
 
     def in_thread() -> None:
         try:

@@ -34,8 +34,8 @@ from receiver.settings import load, load_mistakes, warn_of_exposure
 from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
-    from receiver.handler.function import OnResult
     from receiver.handler.mistakes import Mistakes
+    from receiver.handler.transaction import OnResult
     from receiver.settings import Settings
 
 _NAME_LENGTH: Final = 48

@@ -33,7 +33,8 @@ from receiver.commands.errors import log_end
 from receiver.commands.run import FAILURE, USAGE, fail, log_level_option, read_settings, run, say
 from receiver.commands.serving import page_of, serving_options
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
-from receiver.django.config import APP_NAME, from_django, is_debug, is_running
+from receiver.django.config import APP_NAME, from_django, is_debug
+from receiver.django.installed import is_running
 from receiver.handler.call import VARIABLE
 from receiver.settings import load_consume, warn_of_exposure
 

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
-    from receiver.handler.function import OnResult
+    from receiver.handler.transaction import OnResult
     from receiver.inbox.health import Health
     from receiver.settings import ConsumeSettings
 

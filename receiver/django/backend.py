@@ -22,7 +22,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.django import task_results
-from receiver.django.config import APP, alias
+from receiver.django.installed import APP, alias
 from receiver.django.project import app
 from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started
 from receiver.outbox.request import row_of
@@ -149,5 +149,6 @@ def _note_error(ended: Ended, error: BaseException) -> None:
     text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
     if len(text) > 2 * _TRACEBACK_HALF:
         text = f"{text[:_TRACEBACK_HALF]}\n[...]\n{text[-_TRACEBACK_HALF:]}"
-    ended.return_value, ended.error, ended.finished_at = None, error_of(type(error), text), timezone.now()
+    ended.error = error_of(f"{type(error).__module__}.{type(error).__qualname__}", text)
+    ended.return_value, ended.finished_at = None, timezone.now()
     ended.exception, ended.line = class_name(error), portable_line(error)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from contextlib import suppress
@@ -18,30 +17,18 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
+from receiver.django.installed import ALIAS_SETTING, APP, alias, django_settings, is_running, is_test_database
 from receiver.handler.call import VARIABLE, load_handler
-from receiver.settings import DEFAULT_NAME, DSN_VARIABLE
+from receiver.settings import DSN_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-APP: Final = "receiver.django"
 APP_NAME: Final = "receiver.django:app"
 """The name of the project's App."""
-ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 
 _ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
-
-
-def alias() -> str:
-    """Return the name in DATABASES of the database that has the receiver's tables."""
-    return str(getattr(_settings(), ALIAS_SETTING, "default"))
-
-
-def receiver_name() -> str:
-    """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
-    setting = is_running() and (os.environ.get("RECEIVER_NAME") or getattr(_settings(), "RECEIVER_NAME", None))
-    return str(setting or DEFAULT_NAME)
 
 
 def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = False) -> dict[str, str]:
@@ -59,8 +46,8 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
             sys.path.insert(0, folder)
         ours = named = False
         try:
-            named = bool(getattr(_settings(), VARIABLE, None))
-            if ours := any(one.startswith(APP) for one in _settings().INSTALLED_APPS):
+            named = bool(getattr(django_settings(), VARIABLE, None))
+            if ours := any(one.startswith(APP) for one in django_settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
             if ours or needed or Environment(variables).optional_secret(DSN_VARIABLE) is None:
@@ -72,7 +59,11 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
         if stores and named and not ours and not variables.get(VARIABLE):
             raise SettingsError(VARIABLE, f'is a setting of Django, which needs "{APP}" in INSTALLED_APPS')
     found = from_running_django(variables, needs_handler=stores)
-    if stores and is_running() and not (variables.get(VARIABLE) or VARIABLE in found or hasattr(_settings(), VARIABLE)):
+    if (
+        stores
+        and is_running()
+        and not (variables.get(VARIABLE) or VARIABLE in found or hasattr(django_settings(), VARIABLE))
+    ):
         raise SettingsError(
             VARIABLE,
             "is not set, and no tasks.py has a task; name your handler in Django's settings, or set it to None there",
@@ -92,7 +83,7 @@ def from_running_django(
     if not is_running():
         return {}
     advice.program = advice.program or "python manage.py receiver"
-    settings, database = _settings(), _database()
+    settings, database = django_settings(), _database()
     found = {
         name: _text(name, int(value) if isinstance(value, bool) else value)
         for name in dir(settings)
@@ -168,11 +159,6 @@ def _text(name: str, value: object) -> str:
         raise SettingsError(name, "must be a text, or bytes in UTF-8") from None
 
 
-def is_test_database(database: Mapping[str, Any]) -> bool:
-    """Return whether an entry of DATABASES has the name that Django gives it during tests. No I/O."""
-    return bool(database["NAME"].startswith(database["TEST"]["NAME"] or "test_"))
-
-
 def dsn_of_tests() -> str:
     """Return the DSN of Django's test database.
 
@@ -208,17 +194,7 @@ async def dsn_of_async_tests() -> str:
 
 def is_debug() -> bool:
     """Return whether this process is a Django project with DEBUG."""
-    return is_running() and bool(_settings().DEBUG)
-
-
-def is_running() -> bool:
-    """Return whether Django is set up, and has this app."""
-    apps = getattr(sys.modules.get("django.apps"), "apps", None)
-    return apps is not None and apps.ready and apps.is_installed(APP)
-
-
-def _settings() -> Any:
-    return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # fast, for each handler call
+    return is_running() and bool(django_settings().DEBUG)
 
 
 def _database() -> Mapping[str, Any]:

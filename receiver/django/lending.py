@@ -29,17 +29,17 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
-from receiver.django.config import alias, name_of
+from receiver.django.config import name_of
+from receiver.django.installed import alias
 from receiver.django.outbox import NoTransaction
-from receiver.handler.call import AT_BEGIN
+from receiver.handler.current import CURRENT
 from receiver.handler.dbapi import INSIDE, Cursor
 from receiver.handler.ending import report
 from receiver.handler.guard import ENDS, Advice, NotAllowed
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.transaction import CURRENT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.connection.session import Application
     from receiver.handler.dbapi import GuardedConnection
@@ -63,11 +63,11 @@ _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 _log: Final = get_logger(__name__)
 
 
-def install() -> None:
-    """Lend the transaction in every call of a handler from now on."""
-    if _lend not in AT_BEGIN:
-        AT_BEGIN.add(_lend)
+def install() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
+    """Let Django find lent connections from now on. Return the function that lends a call's transaction."""
+    if not isinstance(connections._connections, _Connections):  # noqa: SLF001
         connections._connections = _Connections(connections._connections)  # noqa: SLF001
+    return _lend
 
 
 class _Connections:

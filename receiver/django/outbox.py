@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 from django.db.transaction import TransactionManagementError
 
-from orbit.mysql.statement import compile_statement
-from receiver.django.config import ALIAS_SETTING, alias
-from receiver.inbox.schema import outbox_advice
+from receiver.django.installed import ALIAS_SETTING, alias
+from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
+from receiver.outbox.insert import INSERT
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
-from receiver.outbox.statement import INSERT
 
 if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 __all__ = ["submit"]
-
-_INSERT: Final = compile_statement(INSERT)
 
 
 class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
@@ -55,10 +52,9 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
             f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
-    values = {**_INSERT.constants, **row}
     try:
         with connection.cursor() as cursor:
-            cursor.execute(_INSERT.text, [values[name] for name in _INSERT.names])
+            cursor.execute(INSERT, row)
     except DatabaseError as error:
         if advice := outbox_advice(error):
             error.args = (error.args[0], f"{advice} ({error.args[1]})")

@@ -16,8 +16,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from orbit.protocol.events.event import Event
-from receiver.django.config import alias, receiver_name
-from receiver.django.tasks import Aborted, OutcomeUnknown
+from receiver.django.installed import alias, receiver_name
 from receiver.outbox.outcome import State
 from receiver.outbox.request import task_in
 
@@ -28,6 +27,9 @@ A worker must name its handlers when it connects, and Django has no list of its 
 """
 UNKNOWN_WORKER: Final = "unknown"
 """The placeholder in `worker_ids`. Django counts attempts by that list, but a result does not name its workers."""
+
+_ABORTED: Final = "receiver.django.tasks.Aborted"
+_UNKNOWN: Final = "receiver.django.tasks.OutcomeUnknown"
 
 _READ: Final = (
     "SELECT o.request, o.state, o.reason, v.result, i.event FROM receiver_outbox AS o"
@@ -120,9 +122,9 @@ def finished(result: TaskResult, ended: Ended) -> TaskResult:
     return result
 
 
-def error_of(kind: type[BaseException], text: str) -> dict[str, str]:
+def error_of(path: str, text: str) -> dict[str, str]:
     """Return the fields of a TaskError."""
-    return {"exception_class_path": f"{kind.__module__}.{kind.__qualname__}", "traceback": text}
+    return {"exception_class_path": path, "traceback": text}
 
 
 def read(result_id: str) -> TaskResult:
@@ -139,7 +141,7 @@ def read(result_id: str) -> TaskResult:
     if event is not None:
         return finished(result, _ended(Event.parse(event.encode()), stored))
     if state in {State.REFUSED, State.DISCARDED}:
-        error = error_of(Aborted, f"{state} in the outbox: {reason}" if reason else f"{state} in the outbox")
+        error = error_of(_ABORTED, f"{state} in the outbox: {reason}" if reason else f"{state} in the outbox")
         return replace(result, status=TaskResultStatus.FAILED, errors=[TaskError(**error)])
     return result
 
@@ -158,6 +160,6 @@ def _ended(event: Event, stored: str | None) -> Ended:
     if event.state == "SUCCEEDED":
         ended.return_value = msgspec.json.decode(stored or "null")
     else:
-        kind = OutcomeUnknown if event.state == "NEEDS_REVIEW" else Aborted
+        kind = _UNKNOWN if event.state == "NEEDS_REVIEW" else _ABORTED
         ended.error = error_of(kind, f"{event.state} ({event.error_code or 'no code'}): Orbit's task {event.task_id}")
     return ended

@@ -2,7 +2,9 @@
 
 call          loads the handler, makes one call in a task of its own, and turns its errors into one failure
 router        a function for each type of task
-function      checks a function, and runs it on the event loop or in a thread
+function      checks a function
+running       runs it on the event loop or in a thread
+current       the call to which the running code belongs
 threads       the thread of a call
 ending        tells SQLAlchemy and Django how the transaction has ended
 watch         notices forgotten awaits, and writes through other connections
@@ -16,7 +18,13 @@ values        how values are written into a statement
 timestamps    converts the datetimes that go into TIMESTAMP columns
 """
 
-from receiver.handler.function import OnResult
-from receiver.handler.transaction import Transaction
+from typing import TYPE_CHECKING
+
+from orbit.runtime.exports import lazy_exports
 
 __all__ = ["OnResult", "Transaction"]
+
+if TYPE_CHECKING:
+    from receiver.handler.transaction import OnResult, Transaction
+else:
+    __getattr__, __dir__ = lazy_exports(__name__, {"receiver.handler.transaction": "OnResult Transaction"})

@@ -32,36 +32,32 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
+from receiver.handler import running
+from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
-from receiver.handler.function import Function, OnResult, unsuitable
+from receiver.handler.function import Function, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.router import NoRoute, Router, line_of_router, route
-from receiver.handler.transaction import CURRENT, Transaction, begin_call
+from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
+from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.schema import outbox_advice
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Sequence
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import CallScope
     from receiver.inbox.calls import Ending
 
-__all__ = ["AT_BEGIN", "VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
+__all__ = ["VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "unsuitable"]
 
 VARIABLE: Final = "RECEIVER_HANDLER"
 
-AT_BEGIN: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
-"""Hooks that are awaited before the user's function. `receiver.django` adds one that lends Django the transaction.
-
-A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome.
-"""
-
 _MOVED_MOST: Final = 3
-"""How often a call is repeated at most because a function ran in the wrong place; see `Function`.
+"""How often a call is repeated at most because a function ran in the wrong place; see `running`.
 
 A function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
@@ -177,7 +173,7 @@ async def _in_own_task(
             for prepare in AT_BEGIN:
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]):
-                await function.run(call, list(events))
+                await running.run(function, call, list(events))
                 await call.prepare()
         except (KeyboardInterrupt, GeneratorExit):
             raise

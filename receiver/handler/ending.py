@@ -10,8 +10,8 @@ from sqlalchemy.util import greenlet_spawn
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.handler.current import CURRENT
 from receiver.handler.guard import NotAllowed
-from receiver.handler.transaction import CURRENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

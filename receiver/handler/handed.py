@@ -15,8 +15,8 @@ from threading import Thread
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
 
+from receiver.handler.current import CURRENT
 from receiver.handler.threads import NAME
-from receiver.handler.transaction import CURRENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
+from orbit.runtime.extras import load
 from receiver.handler.function import Function, unsuitable
-from receiver.handler.transaction import call_of
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -42,6 +42,8 @@ class Router:
     def __init__(self) -> None:
         self._routes: dict[str, dict[str, Function | None]] = {}
         caller = sys._getframe(1)  # noqa: SLF001 - the documented way
+        while caller.f_back is not None and caller.f_locals.get("self") is self:  # the `__init__` of a subclass
+            caller = caller.f_back
         self._line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
 
     def on(self, *types: str, state: str | Iterable[str] | None = None, batch: bool = False) -> Callable[[F], F]:
@@ -74,11 +76,15 @@ class Router:
 
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
-        call = call_of(transaction)
+        call = load("receiver.handler.transaction:call_of")(transaction)
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
-            await function.run(call, [event])
+            await load("receiver.handler.running:run")(function, call, [event])
+
+    def _expect(self, name: str) -> None:
+        """Know a type of task, so that its results are just stored while it has no function."""
+        self._routes.setdefault(name, {})
 
     def _add(self, types: Iterable[str], states: Iterable[str], function: Function | None) -> None:
         wanted = [(name, state) for name in types for state in states]

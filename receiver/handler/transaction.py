@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import cached_property
 from operator import attrgetter
 from types import MappingProxyType
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
-CURRENT: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
-"""The handler call to which the running code belongs. Tasks that the handler starts inherit the value."""
+OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
+"""The type of a handler."""
 
 _NONE: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSHES: Final = 100
@@ -132,7 +132,7 @@ class CallScope:
     transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
 
     `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse.
-    `moved` has such functions from earlier tries of this call; see `Function`. Only `receiver.django` uses `loan`.
+    `moved` has such functions from earlier tries of this call; see `running`. Only `receiver.django` uses `loan`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:

@@ -16,11 +16,12 @@ from sqlalchemy import Engine, event
 
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
+from receiver.handler.current import CURRENT
 from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, writes
 from receiver.handler.handed import HANDED, lines_of, watch_threads
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.transaction import CURRENT, SyncTransaction, Transaction, call_of
+from receiver.handler.transaction import SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

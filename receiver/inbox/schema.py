@@ -179,16 +179,6 @@ def include_name(name: str | None, type_: str, _parent_names: object = None, /) 
     return type_ != "table" or name not in metadata.tables
 
 
-def outbox_advice(error: BaseException) -> str:
-    """Return advice for a driver's error from the INSERT into the outbox, or an empty text for any other error."""
-    match error.args:
-        case (1048, str(message)) if "'request_sha256'" in message:
-            return "the outbox has this key with other content: give each task its own key"
-        case (1146, str(message)) if f".{receiver_outbox.name}'" in message:
-            return "the database has no outbox: use the receiver's, and run `receiver migrate` or Django's migrate"
-    return ""
-
-
 def schema_sql() -> str:
     """Return the text of `schema.sql`, from the installed package or from the root of a checkout."""
     packaged = resources.files("receiver").joinpath("schema.sql")

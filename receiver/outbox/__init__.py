@@ -3,27 +3,31 @@
     session.add(order)
     session.execute(outbox.task("shop.charge", {"cents": 1999}, key="order-17"))
 
-request, statement    the row of a task, and the INSERT that the application runs
+request               the row of a task
+insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
 relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
 claims, rows          the SQL of the relay, and that of commands and pages
 """
 
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
-from receiver.outbox.statement import task
+from orbit.runtime.exports import lazy_exports
 
 __all__ = ["task"]
 
-if not TYPE_CHECKING:  # a type checker would accept any name of a module that has this function
+if TYPE_CHECKING:
+    from receiver.outbox.statement import task
+else:
+    _export, __dir__ = lazy_exports(__name__, {"receiver.outbox.statement": "task"})
 
-    def __getattr__(name: str) -> NoReturn:
-        """Raise AttributeError, with advice for `submit`: people confuse this module with `receiver.django.outbox`."""
-        message = f"module {__name__!r} has no attribute {name!r}"
+    def __getattr__(name: str) -> object:
+        """Give advice for `submit`, because people confuse this module with `receiver.django.outbox`."""
         if name == "submit":
-            message += (
-                "; in your transaction, call session.execute(outbox.task(handler, payload, key=key))."
-                " With Django, call receiver.django.outbox.submit"
+            raise AttributeError(
+                f"module {__name__!r} has no attribute {name!r}; in your transaction, call"
+                " session.execute(outbox.task(handler, payload, key=key)). With Django, call"
+                " receiver.django.outbox.submit"
             )
-        raise AttributeError(message)
+        return _export(name)

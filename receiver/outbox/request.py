@@ -17,9 +17,10 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json import strict
 from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_key
-from orbit.sdk import InvalidRequest, Limits, OrbitClient
+from orbit.protocol.limits import Limits
+from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import task_of
-from receiver.handler.transaction import CURRENT
+from receiver.handler.current import CURRENT
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 NO_QUEUE: Final = ""
@@ -28,7 +29,7 @@ NO_QUEUE: Final = ""
 _LIMITS: Final = Limits()
 _ANY_QUEUE: Final = "0" * 32
 _DEFAULTS: Final = MappingProxyType(
-    {name: one for name, one in (OrbitClient.submit.__kwdefaults__ or {}).items() if name not in {"key", "patience_s"}}
+    {name: one for name, one in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
 )
 _decode: Final = msgspec.json.Decoder(SubmitTask).decode
 

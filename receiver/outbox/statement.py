@@ -14,13 +14,14 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.orm import Session
 
-from orbit.mysql.statement import bound
 from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
+from receiver.handler.current import BEFORE_TASK, CURRENT
 from receiver.handler.guard import NotAllowed
-from receiver.handler.transaction import CURRENT
-from receiver.inbox.schema import outbox_advice, receiver_outbox
+from receiver.inbox.outbox_errors import outbox_advice
+from receiver.inbox.schema import receiver_outbox
 from receiver.outbox.activity import note_write
+from receiver.outbox.insert import IF_KNOWN
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
@@ -39,26 +40,10 @@ NOT_EXECUTED: Final = (
     " receiver.django.outbox.submit"
 )
 
-BEFORE_TASK: Final[set[Callable[[], object]]] = set()
-"""Checks that run before a task's INSERT is built outside a handler. `receiver.django` adds one, which refuses the
-statement inside Django's `atomic`, whose transaction it could not join."""
-
 _NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest task", default=lambda: None)
 
 _log: Final = get_logger(__name__)
-
-
-# A known key with the same content changes nothing. With other content, the NULL makes MySQL refuse the statement. A
-# discarded row has given up its key, so the new task replaces it. MySQL assigns from left to right, so `state` is last.
-_DISCARDED: Final = "receiver_outbox.state = 'discarded'"
-_IF_KNOWN: Final = (
-    " AS new ON DUPLICATE KEY UPDATE request_sha256 ="
-    f" IF({_DISCARDED} OR receiver_outbox.request_sha256 = new.request_sha256, new.request_sha256, NULL), "
-) + ", ".join(
-    f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
-    for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
-)
 
 
 class _Upsert(Insert):
@@ -72,7 +57,7 @@ class _Upsert(Insert):
 
 @compiles(_Upsert)
 def _compile(statement: _Upsert, compiler: SQLCompiler, **options: Any) -> str:
-    return f"{compiler.visit_insert(statement, **options)}{_IF_KNOWN}"  # type: ignore[no-untyped-call]
+    return f"{compiler.visit_insert(statement, **options)}{IF_KNOWN}"  # type: ignore[no-untyped-call]
 
 
 class _Hex(TypeDecorator[str]):
@@ -88,23 +73,15 @@ class _Hex(TypeDecorator[str]):
 _HEX: Final = _Hex()
 
 
-def _insert(priority: int | BindParameter[int]) -> Insert:
+@cache
+def _with_priority(priority: int) -> Insert:
+    """Return the part of the INSERT that all tasks of a priority share. Only ten priorities are valid."""
     now = func.utc_timestamp(literal_column("6"))
     # Relays send in the order of `due_at`, so each step of priority puts a task a day ahead of the others.
     due_at = func.subdate(now, priority)
     return _Upsert(receiver_outbox).values(
         state=literal_column("'waiting'"), reason=null(), created_at=now, due_at=due_at
     )
-
-
-_with_priority: Final = cache(_insert)
-"""Returns the part of the INSERT that all tasks of a priority share. Only ten priorities are valid."""
-
-INSERT: Final = _insert(bindparam("priority")).values(
-    request=bindparam("request_hex", type_=_HEX),
-    **bound(receiver_outbox, "operation_key", "queue_id", "handler", "request_bytes", "request_sha256", "trace"),
-)
-"""The INSERT of a task, with the values of `row_of` as its parameters."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> Insert:

@@ -23,7 +23,8 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.outcome import judge
 from orbit.sdk.runner.threads import Threads
-from receiver.django.config import dsn_of_async_tests, dsn_of_tests, receiver_name
+from receiver.django.config import dsn_of_async_tests, dsn_of_tests
+from receiver.django.installed import receiver_name
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE

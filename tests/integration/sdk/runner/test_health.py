@@ -27,7 +27,7 @@ BEAT_S = Limits().heartbeat_s
 
 @pytest.fixture(autouse=True)
 def _health_on_the_lease_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit.sdk.runner.service.Vitals", partial(Vitals, clock=lease_clock.now))
+    monkeypatch.setattr("orbit.sdk.runner.worker.Vitals", partial(Vitals, clock=lease_clock.now))
 
 
 class Dialling:

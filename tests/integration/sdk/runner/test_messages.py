@@ -324,7 +324,7 @@ async def test_a_cancelled_that_nobody_asked_for_is_unknown() -> None:
 @pytest.fixture
 def _no_drain(monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that was replaced cannot report, so it would wait for the whole drain."""
-    monkeypatch.setattr("orbit.sdk.runner.service.DRAIN_AFTER_FAILURE_S", 0.0)
+    monkeypatch.setattr("orbit.sdk.runner.worker.DRAIN_AFTER_FAILURE_S", 0.0)
 
 
 @pytest.mark.usefixtures("_no_drain")

@@ -19,6 +19,7 @@ from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.sdk import Credentials, OrbitClient, TaskContext, WorkerCancelled, WorkerFailure
+from orbit.sdk.runner.service import worker_of
 from tests.support.platform.clients import task
 from tests.support.platform.rows import rows
 from tests.support.processes.everything import everything_logged
@@ -70,7 +71,7 @@ async def test_a_sync_handler_that_blocks_for_three_leases_keeps_its_lease(
     async with running(runner, client):
         task_id = await submit(client)
         await counted(runner, lambda counts: counts.running == 1)
-        (live,) = runner._attempts.known()
+        (live,) = worker_of(runner)._attempts.known()
         for _ in range(6):
             await rows(node, aged, id=task_id)
             await let_pass(monkeypatch, 15)
@@ -223,8 +224,8 @@ async def test_nothing_secret_is_logged_or_shown_at_any_level(client: OrbitClien
 
     @runner.handler("text.normalize", version="v1", payload_version="v1")
     def handler(payload: dict[str, str], context: TaskContext) -> dict[str, str]:
-        assert runner._attempts is not None
-        for live in runner._attempts.known():
+        assert worker_of(runner)._attempts is not None
+        for live in worker_of(runner)._attempts.known():
             secrets.add(live.attempt.lease_secret.reveal())
         if payload["how"] == "raise":
             raise ValueError(payload["text"])
@@ -238,7 +239,9 @@ async def test_nothing_secret_is_logged_or_shown_at_any_level(client: OrbitClien
             for how in ("raise", "fail", "return"):
                 task_id = await submit(client, f'{{"how":"{how}","text":"{SECRET}"}}'.encode())
                 await state(client, task_id, TaskState.SUCCEEDED, TaskState.FAILED, TaskState.NEEDS_REVIEW)
-            shown = repr([runner, runner.counts, runner.health, runner._attempts, *runner._handlers.values()])
+            shown = repr(
+                [runner, runner.counts, runner.health, worker_of(runner)._attempts, *runner._registry.handlers.values()]
+            )
     assert len(secrets) == 4
     text = "\n".join(logged.lines) + shown
     assert "handler text.normalize@v1" in text

@@ -72,7 +72,7 @@ async def test_a_task_that_is_assigned_just_before_the_drain_is_carried_out() ->
 async def test_handlers_that_go_on_are_told_before_the_end_of_the_drain_and_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("orbit.sdk.runner.service.REPORT_RESERVE_S", 20.0)
+    monkeypatch.setattr("orbit.sdk.runner.worker.REPORT_RESERVE_S", 20.0)
     gated = Gated()
     async with at_work(gated.runner, limits=AMPLE) as platform:
         task_id = platform.submit("h")

@@ -1,0 +1,114 @@
+"""A WorkerRunner as a whole program: signals, logs, the closing line and the exit code."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.output import OutputFailed, write_lines
+from orbit.runtime.process.lifetime import is_finishing, keep_exit_code
+from orbit.runtime.process.loop import run
+from orbit.runtime.process.streams import background_stderr, occupy_closed
+from orbit.runtime.shutdown import Shutdown, shutdown_signals
+from orbit.sdk.client import OrbitClient
+from orbit.sdk.errors import InvalidConfiguration, OrbitError
+from orbit.sdk.greenlets import separate_loops
+from orbit.sdk.runner.service import HARD_STOP_S, worker_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from orbit.protocol.limits import Limits
+    from orbit.sdk.runner.counts import RunnerCounts
+    from orbit.sdk.runner.service import WorkerRunner
+
+_log: Final = logging.getLogger("orbit.sdk.runner.service")  # the name that applications have configured
+
+
+async def serve(runner: WorkerRunner, client: OrbitClient, drain_s: float) -> RunnerCounts:
+    """See `WorkerRunner.serve`."""
+    with shutdown_signals() as shutdown:
+        return await serve_until(runner, client, shutdown, drain_s)
+
+
+async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutdown, drain_s: float) -> RunnerCounts:
+    """Run a runner, and drain or halt it when `shutdown` says so. Safe to cancel, like `WorkerRunner.run`."""
+    running = asyncio.create_task(runner.run(client), name="orbit-runner")
+    asked = [
+        asyncio.create_task(shutdown.drain.wait(), name="orbit-runner-drain-signal"),
+        asyncio.create_task(shutdown.hard.wait(), name="orbit-runner-halt-signal"),
+    ]
+    try:
+        await asyncio.wait([running, asked[0]], return_when=asyncio.FIRST_COMPLETED)
+        if shutdown.drain.is_set():
+            if shutdown.first is not None:
+                _log.info("worker: received %s; draining for at most %.0f s", shutdown.first.name, drain_s)
+            worker_of(runner).drain_within(drain_s)
+            await asyncio.wait([running, asked[1]], return_when=asyncio.FIRST_COMPLETED)
+        if shutdown.hard.is_set():
+            _log.warning("worker: received a second signal; stopping without waiting for handlers")
+            await runner.halt()
+        return await running
+    finally:
+        for task in (running, *asked):
+            task.cancel()
+        await asyncio.wait([running, *asked])
+
+
+class Program:
+    """One call of `WorkerRunner.main`."""
+
+    def __init__(self, runner: WorkerRunner, limits: Limits | None) -> None:
+        self._runner, self._limits = runner, limits
+        self._failed = False
+        self._closing_line: str | None = None
+
+    def main(self, variables: Mapping[str, str] | None, drain_s: float) -> int:
+        """Return the exit code."""
+        occupy_closed()
+        background_stderr()
+        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        code: int | None = None
+
+        def late(_signals: int) -> int | None:
+            if code is None:
+                return self._close()
+            return code if is_finishing() else None
+
+        try:
+            separate_loops()
+            code = run(self._main(os.environ if variables is None else variables, drain_s, late))
+        except InvalidConfiguration as error:
+            print(error, file=sys.stderr)  # noqa: T201 - a program's own output
+            code = 2
+        keep_exit_code(code)
+        return code
+
+    async def _main(self, variables: Mapping[str, str], drain_s: float, late: Callable[[int], int | None]) -> int:
+        with shutdown_signals(drain_s + HARD_STOP_S, late) as shutdown:
+            async with OrbitClient.from_environment(variables, limits=self._limits) as client:
+                try:
+                    await serve_until(self._runner, client, shutdown, drain_s)
+                except InvalidConfiguration:
+                    raise
+                except OrbitError as error:
+                    _log.error("worker: %s: %s", type(error).__name__, error)
+                    self._failed = True
+            shutdown.end_within(drain_s)
+            return self._close()
+
+    def _close(self) -> int:
+        """Print the closing line once. Return the exit code of `main`."""
+        if self._closing_line is None:
+            self._closing_line = self._runner.closing_line
+            try:
+                write_lines(self._closing_line)
+            except OutputFailed as error:
+                # Somebody who closes stdout does not want the line.
+                if not error.closed:
+                    _log.error("worker: %s", error)
+                    self._failed = True
+        return 1 if self._failed or "worker_drained=false" in self._closing_line else 0

@@ -1,0 +1,42 @@
+"""What a worker is to run: its handlers and its settings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit.protocol.worker.frames import CAPACITY_MAX
+from orbit.sdk.errors import InvalidConfiguration
+
+if TYPE_CHECKING:
+    from orbit.protocol.limits import Limits
+    from orbit.protocol.worker.frames import Capability
+    from orbit.sdk.runner.handlers import RegisteredHandler
+    from orbit.sdk.session.supervise import Timing
+
+
+class Registry:
+    """`in_use` is true once a worker has declared the handlers to Orbit, which would not learn of a later one."""
+
+    def __init__(self, concurrency: int, limits: Limits | None, timing: Timing | None) -> None:
+        self.handlers: dict[Capability, RegisteredHandler] = {}
+        self.limits, self.timing = limits, timing
+        self.in_use = False
+        self.set_concurrency(concurrency)
+
+    def set_concurrency(self, most: int) -> None:
+        """Raises InvalidConfiguration."""
+        if not 1 <= most <= CAPACITY_MAX:
+            raise InvalidConfiguration(f"concurrency: from 1 to {CAPACITY_MAX}")
+        self.concurrency = most
+
+    def add(self, registered: RegisteredHandler) -> None:
+        """Raises InvalidConfiguration."""
+        of = registered.capability
+        if of in self.handlers:
+            raise InvalidConfiguration(
+                f"handler {of.handler}: version {of.handler_version} with payload version {of.payload_version} is"
+                " already registered"
+            )
+        if self.in_use:
+            raise InvalidConfiguration(f"handler {of.handler}: register it before the runner is started")
+        self.handlers[of] = registered

@@ -1,0 +1,165 @@
+"""One run of a WorkerRunner: it starts the attempts and the connection, and drains them.
+
+`pipeline` has the steps of one attempt, and `link` has the connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
+from orbit.runtime.records import enable_loggers
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.greenlets import separate_loops
+from orbit.sdk.runner.attempts import Attempts
+from orbit.sdk.runner.counts import RunnerCounts
+from orbit.sdk.runner.health import Vitals
+from orbit.sdk.runner.lag import LagWatch
+from orbit.sdk.runner.link import Link
+from orbit.sdk.session.supervise import Timing
+from orbit.sdk.usercode.exceptions import wants_details
+from orbit.sdk.usercode.forks import separate_children
+from orbit.sdk.worker.connection import WorkerConnection, new_worker_registration
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit.sdk.client import OrbitClient
+    from orbit.sdk.runner.registry import Registry
+
+REPORT_RESERVE_S: Final = 2.0
+"""Time at the end of a drain for reports, at most a fifth of it. Before that, running handlers are told to stop."""
+
+DRAIN_AFTER_FAILURE_S: Final = 5.0
+"""How long running handlers may continue after the platform has permanently refused this worker."""
+
+
+class Worker:
+    """Runs the handlers of a registry once. WorkerRunner documents the methods."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        self.vitals = Vitals(registry.limits or Limits())
+        self._attempts: Attempts | None = None
+        self._drain_until: float | None = None  # on the loop's clock
+        self._drained = False
+        self._begun = False
+        self._ended = asyncio.Event()
+
+    @property
+    def counts(self) -> RunnerCounts:
+        return RunnerCounts() if self._attempts is None else self._attempts.counts
+
+    @property
+    def ended(self) -> bool:
+        return self._ended.is_set()
+
+    @property
+    def drained(self) -> bool:
+        counts = self.counts
+        return self._drained and counts.started == counts.confirmed and counts.running == 0
+
+    async def until(self, condition: Callable[[RunnerCounts], bool]) -> RunnerCounts:
+        if (attempts := self._attempts) is None:
+            raise RuntimeError("the runner has not been started")
+        await attempts.changes.until(lambda: condition(attempts.counts))
+        return attempts.counts
+
+    def drain_within(self, drain_s: float) -> None:
+        """Begin the drain, or shorten it."""
+        until = lease_clock.now() + max(0.0, drain_s)
+        self._drain_until = until if self._drain_until is None else min(until, self._drain_until)
+        if self._attempts is not None:
+            self._attempts.drain()
+
+    def stop_handlers(self) -> None:
+        """Tell the running handlers to stop."""
+        if self._attempts is not None:
+            self._attempts.stop()
+
+    async def join(self) -> None:
+        """Wait until `run` is done, if it has been called. Safe to cancel."""
+        if self._begun:
+            await self._ended.wait()
+
+    async def run(self, client: OrbitClient) -> RunnerCounts:
+        registry = self._registry
+        if self._begun:
+            raise RuntimeError("run() of a WorkerRunner can only be called once")
+        if not registry.handlers:
+            raise InvalidConfiguration("register a handler before you start the runner")
+        wants_details()
+        separate_loops()
+        enable_loggers()
+        limits = registry.limits or client.limits
+        registration = new_worker_registration(
+            client.credentials.queue_id,
+            registry.concurrency,
+            registry.handlers,
+            cancellation_notifications=True,
+            concurrency_keys=True,
+        )
+
+        async def dial() -> WorkerConnection:
+            return await client.dial_worker(registration)
+
+        self._begun = registry.in_use = True
+        self.vitals = Vitals(limits)
+        self.vitals.begun()
+        attempts = self._attempts = Attempts(registry.handlers.values(), registry.concurrency, limits)
+        link = Link(
+            dial,
+            attempts,
+            attempts.changes,
+            limits=limits,
+            timing=registry.timing or Timing(),
+            vitals=self.vitals,
+            has_new_token=client.has_new_token,
+        )
+        attempts.use(link)
+        separate_children()
+        watch = LagWatch()
+        watch.start()
+        talking = asyncio.create_task(link.run(), name="orbit-runner-link")
+        talking.add_done_callback(lambda _: attempts.changes.notify())
+        try:
+            await attempts.changes.until(
+                lambda: self._drain_until is not None or talking.done() or attempts.defect is not None
+            )
+            await self._drain(attempts, link, talking)
+        finally:
+            self._drained = link.drained and not talking.done()
+            try:
+                await attempts.close()
+                talking.cancel()
+                await asyncio.wait([talking])
+            finally:
+                watch.stop()
+                self.vitals.ended("it has ended")
+                self._ended.set()
+        failure = attempts.defect or (None if talking.cancelled() else talking.exception())
+        if failure is not None:
+            raise failure
+        return self.counts
+
+    async def _drain(self, attempts: Attempts, link: Link, talking: asyncio.Task[None]) -> None:
+        begun = lease_clock.now()
+        if self._drain_until is None:
+            self._drain_until = begun + DRAIN_AFTER_FAILURE_S
+        attempts.drain()
+
+        def handlers_until() -> float:
+            assert self._drain_until is not None
+            return self._drain_until - min(REPORT_RESERVE_S, (self._drain_until - begun) / 5)
+
+        # Until the platform has confirmed the drain, there may be more assignments.
+        await attempts.changes.until(lambda: talking.done() or (attempts.over and link.drained), handlers_until)
+        if talking.done():
+            attempts.start_no_more()
+            await attempts.changes.until(lambda: attempts.over, handlers_until)
+        attempts.stop()
+        await attempts.changes.until(
+            lambda: talking.done() or (attempts.settled and link.drained), lambda: self._drain_until
+        )

@@ -1,0 +1,43 @@
+"""Whether and where a Django project has installed the receiver. This works without Django."""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from receiver.inbox.names import DEFAULT_NAME
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+APP: Final = "receiver.django"
+ALIAS_SETTING: Final = "RECEIVER_DATABASE"
+
+
+def alias() -> str:
+    """Return the name in DATABASES of the database that has the receiver's tables."""
+    return str(getattr(django_settings(), ALIAS_SETTING, "default"))
+
+
+def receiver_name() -> str:
+    """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
+    setting = is_running() and (os.environ.get("RECEIVER_NAME") or getattr(django_settings(), "RECEIVER_NAME", None))
+    return str(setting or DEFAULT_NAME)
+
+
+def is_test_database(database: Mapping[str, Any]) -> bool:
+    """Return whether an entry of DATABASES has the name that Django gives it during tests. No I/O."""
+    return bool(database["NAME"].startswith(database["TEST"]["NAME"] or "test_"))
+
+
+def is_running() -> bool:
+    """Return whether Django is set up, and has this app."""
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    return apps is not None and apps.ready and apps.is_installed(APP)
+
+
+def django_settings() -> Any:
+    """Return Django's settings."""
+    return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # fast, for each handler call

@@ -1,0 +1,57 @@
+"""A process loads what it uses. imports-at-start.toml has the borders, but cannot see what a package's import runs."""
+
+import ast
+import inspect
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from orbit.sdk import OrbitClient
+from orbit.sdk.submission import task_of
+from tests.support.checkout import ROOT
+
+HEAVY = {"aiomysql", "httpx", "orbit.mysql.lane", "orbit.sdk.runner.worker", "sqlalchemy", "structlog", "websockets"}
+DEFINE = """
+from orbit.sdk import TaskContext, WorkerFailure
+task = app.task("shop.charge", max_attempts=3)(lambda order: None)
+task.on_success(lambda tx, event: None)
+"""
+DJANGO = """
+import django.conf
+django.conf.settings.configure(INSTALLED_APPS=["receiver.django"])
+django.setup()
+from receiver.django import app, outbox
+"""
+PLAIN = "from receiver import App; app = App()"
+
+
+@pytest.mark.parametrize(
+    ("program", "needed"),
+    [
+        (DJANGO + DEFINE, set()),
+        (PLAIN + DEFINE + "task.statement(1, key='k').compile().params", {"sqlalchemy", "structlog"}),
+        (PLAIN + DEFINE + "app.health", {"orbit.sdk.runner.worker", "httpx", "websockets"}),
+    ],
+    ids=["django", "sqlalchemy", "worker"],
+)
+def test_a_process_loads_only_what_it_uses(program, needed):
+    command = [sys.executable, "-c", f"{program}\nimport sys; print(*sys.modules)"]
+    loaded = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
+    assert HEAVY.intersection(loaded) == needed
+
+
+@pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.handler", "receiver.outbox"])
+def test_a_lazy_name_is_what_type_checkers_are_told(name):
+    package = import_module(name)
+    (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))
+    told = {one.name: getattr(import_module(line.module), one.name) for line in block.body for one in line.names}
+    assert told == {one: getattr(package, one) for one in package.__all__}
+    assert told.keys() <= set(dir(package))
+    assert not hasattr(package, "Unknown")
+
+
+def test_the_outbox_has_the_defaults_of_the_client():
+    ours, theirs = task_of.__kwdefaults__, OrbitClient.submit.__kwdefaults__
+    assert ours.items() ^ theirs.items() == {("limits", ours["limits"]), ("key", None), ("patience_s", 30)}
