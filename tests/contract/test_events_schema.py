@@ -195,6 +195,7 @@ def test_a_task_member_is_read_in_its_published_form_and_kept_as_unknown_in_any_
     assert len(seen) == 2 * len(absent)
 
 
+@pytest.mark.long
 def test_every_keyword_of_the_schema_is_violated() -> None:
     assert CORPUS.keywords - VERDICTS.violated((*DEFINITIONS, TASK_MEMBERS)) == set()
     assert len(CORPUS.keywords) > 100

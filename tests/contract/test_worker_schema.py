@@ -223,6 +223,7 @@ def test_schema_and_code_give_one_verdict_on_every_variant(direction: str) -> No
     assert not VERDICTS.disagreements(direction)[:5]
 
 
+@pytest.mark.long
 def test_every_keyword_of_the_schema_is_violated() -> None:
     assert CORPUS.keywords - VERDICTS.violated(DIRECTIONS) == set()
     assert len(CORPUS.keywords) > 200

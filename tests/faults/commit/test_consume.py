@@ -84,6 +84,7 @@ async def test_an_unconfirmed_commit_is_settled_inside_the_lease_and_then_acknow
     assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.long
 async def test_a_commit_still_in_doubt_at_the_end_of_a_drain_is_not_acknowledged(
     receiver: Bench,
     proxy: MySQLProxy,

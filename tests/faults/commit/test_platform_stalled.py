@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+import pytest
+
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES
@@ -34,6 +36,7 @@ async def metric(node: Node, name: str) -> float:
     return Scraped(page.body.decode())[name]
 
 
+@pytest.mark.long
 async def test_a_node_takes_few_sessions_of_a_server_that_confirms_no_commit(own_mysql: MySQLServer) -> None:
     """Each COMMIT that its client gives up leaves a session behind, until the server has no more for anybody."""
     database = await asyncio.to_thread(own_mysql.create_database, "platform")

@@ -175,6 +175,7 @@ async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_dup
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("every_path")
 async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_arrives(receiver: Bench) -> None:
     async with proxied(receiver) as behind:
@@ -274,6 +275,7 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("fault", [DarkLink(2), CutBeforeCommit(End.SILENCE)], ids=["link", "commit"])
 async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server_forgets_the_session(

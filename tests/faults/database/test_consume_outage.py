@@ -72,6 +72,7 @@ async def test_an_outage_spends_no_attempt_however_many_leases_end(
         assert {view["applied_events"] for view in await receiver.views()} == {1}
 
 
+@pytest.mark.long
 async def test_a_receiver_that_waits_for_its_database_still_drains_at_once(
     tmp_path: Path, own_mysql: MySQLServer, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:

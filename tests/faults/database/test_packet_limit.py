@@ -60,6 +60,7 @@ async def set_limit(server: MySQLServer, size: int) -> int:
     return int(before)
 
 
+@pytest.mark.long
 async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_is_restored(
     server: MySQLServer, receiver: Bench
 ) -> None:
@@ -76,6 +77,7 @@ async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_i
     assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.long
 async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_is_restored(
     tmp_path: Path,
     server: MySQLServer,

@@ -46,6 +46,7 @@ async def taken(worker: WorkerClient, api: Api, **asked: Any) -> tuple[str, Atte
     return task_id, assignment.attempt
 
 
+@pytest.mark.long
 async def test_attempts_outlive_the_platform_that_gave_them(own_mysql: MySQLServer, dsn: DSN) -> None:
     credentials = await fresh_credentials(dsn)
     control = own_mysql.control

@@ -5,6 +5,8 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from receiver.settings import TRANSACTIONS
 from tests.support.database.admin import named_rows
 from tests.support.receiver.bench import Bench
@@ -29,6 +31,7 @@ HANDLERS = TRANSACTIONS
 WAITING = 16
 
 
+@pytest.mark.long
 async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
     tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:

@@ -36,8 +36,9 @@ EVENTS = 8
 
 
 @pytest.mark.timeout(180)
+@pytest.mark.parametrize("lease", ["shortened", pytest.param("real", marks=pytest.mark.long)])
 async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_the_next_one(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN, lease: str
 ) -> None:
     subscription_id = await subscribe(api)
     variables = receiver_variables(
@@ -58,6 +59,9 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
         assert {row["lease_until"] - row["updated_at"] for row in leased} == {timedelta(seconds=30)}
         killed.send(signal.SIGKILL)
         assert await killed.ended() == (-signal.SIGKILL, "")
+    if lease == "shortened":
+        await until(lambda: not node.platform.tally.sessions.total())
+        await end_leases(platform_dsn, subscription_id)
     async with ReceiverProcess("consume", variables=variables) as successor:
         await successor.logged(message("consuming"))
         duplicates = await successor.logged(outcome("duplicate"), count=EVENTS, within_s=60)
@@ -71,8 +75,8 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
     assert {line["delivery_attempt"] for line in duplicates} == {2}
     for first, second in zip(leased, acked, strict=True):
         assert (second["delivery_id"], second["attempts"]) == (first["delivery_id"], 2)
-        # Nobody shortened the real lease.
-        assert second["acked_at"] >= first["lease_until"]
+        if lease == "real":
+            assert second["acked_at"] >= first["lease_until"]
     assert await receiver.views() == before
     assert [view["applied_events"] for view in before] == [1] * EVENTS
 

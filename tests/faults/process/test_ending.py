@@ -93,7 +93,12 @@ async def says(process: asyncio.subprocess.Process, what: bytes) -> None:
 
 @pytest.mark.parametrize(
     ("handler", "drained"),
-    [("ignore_cancellation", False), ("wait_for_a_thread", True), ("block_the_loop", False), ("leave_a_thread", True)],
+    [
+        pytest.param("ignore_cancellation", False, marks=pytest.mark.long),
+        pytest.param("wait_for_a_thread", True, marks=pytest.mark.long),
+        ("block_the_loop", False),
+        pytest.param("leave_a_thread", True, marks=pytest.mark.long),
+    ],
 )
 async def test_a_worker_ends_whatever_its_handler_does(
     node: Node, credentials: dict[str, Any], tmp_path: Path, handler: str, drained: bool
@@ -122,6 +127,7 @@ async def test_a_worker_ends_whatever_its_handler_does(
     assert process.returncode == (0 if drained else 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("redirection", "code", "says"),
     [
@@ -166,6 +172,7 @@ receiver()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "code"), [("consume", 0), ("demo", 130)])
 async def test_a_name_server_that_does_not_answer_does_not_hold_back_the_end(command: str, code: int) -> None:
     variables = {

@@ -7,6 +7,8 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from tests.support.platform.deliveries import end_leases
 from tests.support.platform.nodes import Api, NodeProcess, running_node
 from tests.support.wire.events_client import DEADLINE_S, Closed, EventsClient, event_of
@@ -89,6 +91,7 @@ async def test_a_node_killed_mid_stream_loses_nothing(platform_dsn: DSN, credent
         assert max(one["attempts"] for one in shown) <= 2
 
 
+@pytest.mark.long
 async def test_a_node_started_again_serves_what_it_left_behind_and_stops_with_1012_and_0(
     platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:

@@ -61,6 +61,7 @@ async def ended(process: asyncio.subprocess.Process) -> int:
         return await process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("redirection", ["", "2>&-"], ids=["nobody reads stderr", "stderr is closed"])
 async def test_a_receiver_stores_events_and_ends_with_0(
     tmp_path: Path,
@@ -82,6 +83,7 @@ async def test_a_receiver_stores_events_and_ends_with_0(
         assert await ended(process) == 0
 
 
+@pytest.mark.long
 async def test_a_node_without_stdout_answers_although_nobody_reads_its_log(platform_dsn: DSN) -> None:
     port = free_port()
     variables = {"ORBIT_MYSQL_DSN": platform_dsn.render()}

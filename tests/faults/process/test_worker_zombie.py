@@ -137,7 +137,9 @@ async def place(node: Node, credentials: dict[str, Any], tmp_path: Path) -> Asyn
         yield Place(node, client, credentials, {"ORBIT_URL": node.base_url, "ORBIT_CREDENTIALS_FILE": str(path)})
 
 
-@pytest.mark.parametrize("first", ["the zombie reports first", "the zombie reports last"])
+@pytest.mark.parametrize(
+    "first", ["the zombie reports first", pytest.param("the zombie reports last", marks=pytest.mark.long)]
+)
 async def test_a_zombies_report_is_evidence_and_the_other_workers_counts(
     place: Place, tmp_path: Path, receiver_dsns: ReceiverDSNs, first: str
 ) -> None:
@@ -214,6 +216,7 @@ async def _finish(connection: WorkerConnection, attempt: Attempt) -> WorkerResul
     return await connection.finish(new_worker_message_id(), report)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("off_s", [-DAY_S, DAY_S])
 async def test_a_wall_clock_that_is_a_day_off_changes_no_deadline(
     node: Node, credentials: dict[str, Any], tmp_path: Path, off_s: float

@@ -124,6 +124,7 @@ async def test_a_task_is_done_again_and_a_running_one_is_cancelled(orbit: Shell,
     assert (again["task_id"], again["state"]) == (new["task_id"], "CANCELLED")
 
 
+@pytest.mark.long
 async def test_people_get_a_table_that_fits_their_terminal(orbit: Shell, floor: Floor) -> None:
     nothing = await orbit.in_terminal(60, "task", "list", says="there are no tasks in the state NEEDS_REVIEW\n")
     assert nothing == []
@@ -219,6 +220,7 @@ async def test_a_subscription_is_created_once_for_a_key_and_gets_results_unless_
     assert ("another --key" in conflict.err, "orbit task" in conflict.err) == (True, False)
 
 
+@pytest.mark.long
 async def test_what_the_credential_may_not_do_is_said_and_the_rest_is_shown(
     tmp_path: Path, node: Node, platform_dsn: DSN, credentials: dict[str, Any], floor: Floor
 ) -> None:
@@ -238,6 +240,7 @@ async def test_what_the_credential_may_not_do_is_said_and_the_rest_is_shown(
     assert "HTTP 404 NOT_FOUND" in unknown.err
 
 
+@pytest.mark.long
 async def test_a_past_that_cannot_be_read_to_its_end_is_an_error(tmp_path: Path, credentials: dict[str, Any]) -> None:
     """Attempts and events are there, and then the platform's database is not."""
     answers = {

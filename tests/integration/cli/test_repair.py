@@ -191,6 +191,7 @@ async def test_an_unknown_id_changes_nothing(orbit, floor, node, api):
     assert not await retries(node, api)
 
 
+@pytest.mark.long
 async def test_changes_by_others_after_the_list_are_counted(through, floor, node, api, tmp_path, credentials):
     ids = await failed(floor, KEY_ERROR, TIMEOUT, KEY_ERROR)
     (folder := tmp_path / "other").mkdir()
@@ -238,6 +239,7 @@ async def test_an_outage_stops_the_command(through, floor):
     assert 0 < len(refused) < 10
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("answered", "says"),
     [
@@ -278,6 +280,7 @@ async def test_a_weak_credential_is_told_what_it_lacks(tmp_path, node, platform_
     assert "lacks tasks:manage (--task-access)" in done.err
 
 
+@pytest.mark.long
 async def test_an_older_node_lists_tasks_but_nothing_is_guessed(through, floor, node, api):
     ids = await failed(floor, KEY_ERROR, KEY_ERROR)
     since = (await floor.task(ids[1]))["updated_at"]

@@ -74,6 +74,7 @@ def unknown(expression: str, scraped: Scraped) -> Iterator[str]:
                     yield f"{name}{{{label}={one}}}"
 
 
+@pytest.mark.long
 async def test_every_expression_finds_what_it_asks_for(
     tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api
 ) -> None:

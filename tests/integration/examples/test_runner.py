@@ -111,6 +111,7 @@ async def test_a_worker_without_settings_says_which_and_exits_with_2(environ: di
     assert await run(environ, "worker.py") == (2, "", "ORBIT_URL: is not set\n")
 
 
+@pytest.mark.long
 async def test_a_worker_with_a_wrong_token_ends(environ: dict[str, str]) -> None:
     environ["ORBIT_TOKEN"] = "tok_" + "0" * 32
     code, out, err = await run(environ, "worker.py")

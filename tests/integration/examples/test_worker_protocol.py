@@ -6,12 +6,13 @@ import asyncio
 import os
 import re
 import signal
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from tests.support.checkout import ROOT
+import pytest
+
 from tests.support.platform.nodes import fresh_credentials
+from tests.support.processes.forked import python
 from tests.support.receiver.bench import bench
 from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
 
@@ -28,14 +29,7 @@ WAIT_S = 60.0
 
 async def run_example(variables: Mapping[str, str]) -> tuple[int, str, str]:
     """Run it to its end: exit code, stdout, stderr."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        str(ROOT / "examples" / "worker_protocol.py"),
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables},
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
+    process = await python("examples/worker_protocol.py", env={"PATH": os.environ["PATH"], **variables})
     try:
         async with asyncio.timeout(WAIT_S):
             out, err = await process.communicate()
@@ -77,6 +71,7 @@ async def test_its_result_reaches_the_view_of_a_running_receiver(
     assert task["payload"] == {"text": "  Hello Orbit  "}
 
 
+@pytest.mark.long
 async def test_each_run_has_a_handler_of_its_own(
     tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, receiver_dsns: ReceiverDSNs
 ) -> None:
@@ -89,6 +84,7 @@ async def test_each_run_has_a_handler_of_its_own(
     assert (await api.http.get(f"/v1/tasks/{left_behind}")).json()["state"] == "WAITING"
 
 
+@pytest.mark.long
 async def test_without_permission_it_says_so_and_exits_with_1(
     tmp_path: Path, node: Node, platform_dsn: DSN, receiver_dsns: ReceiverDSNs
 ) -> None:

@@ -67,6 +67,7 @@ def plain(authority: Authority) -> Iterator[str]:
         yield f"mysql://shown:secret@localhost:{server.admin.hosts[0][1]}/?ssl_ca={authority.certificate}"
 
 
+@pytest.mark.long
 async def test_mysql_gets_the_certificate_that_an_account_requires(plain: str, authority: Authority) -> None:
     certificate, key = authority.issue("receiver")
     dsn = DSN.parse(f"{plain}&ssl_cert={certificate}&ssl_key={key}", require_database=False)

@@ -250,6 +250,7 @@ async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
     assert (stopped["invalid"], stopped["applied"], stopped["reconnects"]) == (2, 2, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("which", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_with_0(
     variables: dict[str, str], which: signal.Signals
@@ -272,6 +273,7 @@ async def test_a_signal_while_orbit_does_not_answer_the_start_ends_it_with_0(
     assert [line["message"] for line in process.log] == ["stopped before any delivery was taken"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("answers", "ends"),
     [

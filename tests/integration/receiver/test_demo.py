@@ -117,6 +117,7 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
 
 
+@pytest.mark.long
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
     receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
@@ -133,6 +134,7 @@ async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged
     assert await receiver.inbox() == []
 
 
+@pytest.mark.long
 async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
     receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
@@ -214,6 +216,7 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
         await demo(load(variables), asyncio.Event())
 
 
+@pytest.mark.long
 async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
     ran: Commands, variables: dict[str, str], node: Node, receiver: Bench
 ) -> None:

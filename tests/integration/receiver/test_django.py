@@ -107,6 +107,7 @@ async def test_tasks_succeed_after_mysql_has_closed_their_connections(dsn, varia
         assert await states() == {"SUCCEEDED"}
 
 
+@pytest.mark.long
 async def test_with_debug_the_log_has_tracebacks_and_other_commands_find_the_app(dsn, variables):
     del variables["ORBIT_SUBSCRIPTION_ID"]
     settings = f"--settings={SITE}.with_app"
@@ -124,6 +125,7 @@ async def test_with_debug_the_log_has_tracebacks_and_other_commands_find_the_app
     assert await named_rows(dsn, "SELECT name FROM shop_thing") == [{"name": "NEEDS_REVIEW"}]
 
 
+@pytest.mark.long
 async def test_advice_has_the_form_in_which_the_command_was_typed(variables):
     assert "manage.py receiver consume" in await manage("receiver", "init", "--subscribe", variables=variables)
 

@@ -69,7 +69,7 @@ def to_sentry(app_log, text):
     return json.loads(next(lines).removeprefix("sentry "))[1]
 
 
-@pytest.mark.parametrize("tracebacks", ["0", "1"])
+@pytest.mark.parametrize("tracebacks", ["0", pytest.param("1", marks=pytest.mark.long)])
 async def test_djangos_handlers_and_sentry_get_a_failed_result(variables, api, app_log, tracebacks):
     await cancelled_task(api)
     variables |= {"APP_LOG": str(app_log), "SITE_HANDLER": f"{APP}:fails", "ORBIT_LOG_TRACEBACKS": tracebacks}
@@ -81,6 +81,7 @@ async def test_djangos_handlers_and_sentry_get_a_failed_result(variables, api, a
     assert set(process.noise) == {"own WARNING shop about to fail"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["basicConfig", "dictConfig"])
 async def test_a_handlers_module_configures_logging_and_nothing_is_printed_twice(plain, api, app_log, how):
     await cancelled_task(api)
@@ -93,6 +94,7 @@ async def test_a_handlers_module_configures_logging_and_nothing_is_printed_twice
     assert ("consuming" in said, "about to fail" in said) == (True, False)
 
 
+@pytest.mark.long
 async def test_sentry_alone_gets_a_failed_result_and_stderr_stays_json(plain, api, app_log):
     await cancelled_task(api)
     plain |= {"APP_LOG": str(app_log), "APP_CONFIGURES": "sentry", "RECEIVER_HANDLER": f"{APP}:fails"}
@@ -102,6 +104,7 @@ async def test_sentry_alone_gets_a_failed_result_and_stderr_stays_json(plain, ap
     assert {"about to fail", "said by structlog"} <= {line["message"] for line in process.log}
 
 
+@pytest.mark.long
 async def test_the_applications_structlog_stays_beside_our_lines(plain, api):
     await cancelled_task(api)
     plain |= {"APP_CONFIGURES": "structlog", "RECEIVER_HANDLER": f"{APP}:fails"}
@@ -109,6 +112,7 @@ async def test_the_applications_structlog_stays_beside_our_lines(plain, api):
     assert set(out.splitlines()) == {"event='said by structlog'"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("tracebacks", "gevent"), [("0", None), ("1", None), ("1", "first"), ("1", "late")])
 async def test_a_workers_failure_reaches_the_applications_logging(plain, api, app_log, tmp_path, tracebacks, gevent):
     patch = "import gevent.monkey; gevent.monkey.patch_all()\n"
@@ -129,12 +133,14 @@ async def test_a_workers_failure_reaches_the_applications_logging(plain, api, ap
     assert sum(PRIVATE in line for line in process.noise) == int(tracebacks)
 
 
+@pytest.mark.long
 async def test_under_gevent_consume_stores_a_result_and_obeys_sigterm(dsn, variables, api):
     await cancelled_task(api)
     await stopped_after(manage("receiver", "consume", variables=variables | {"SITE_GEVENT": "1"}), outcome("applied"))
     assert len(await named_rows(dsn, "SELECT 1 FROM bookings")) == 1
 
 
+@pytest.mark.long
 async def test_under_gevent_apply_sync_and_a_receiver_store_results(dsn, variables, api):
     await cancelled_task(api)
     variables["SITE_GEVENT"] = "1"
@@ -165,17 +171,20 @@ async def test_under_gevent_sigterm_ends_a_process_whose_handler_never_waits(var
     assert process.log[-1]["message"] == "stopped before the drain was complete"
 
 
+@pytest.mark.long
 async def test_greenlets_beside_a_select_that_blocks_are_refused(site):
     variables = site | {"SITE_GEVENT": "without select"}
     code, said = await ran(manage("receiver", "init", variables=variables))
     assert (code, "without select=False" in said) == (2, True), said
 
 
+@pytest.mark.long
 async def test_an_empty_handler_is_refused(site):
     code, said = await ran(manage("receiver", "consume", variables=site | {"SITE_HANDLER": ""}))
     assert (code, "RECEIVER_HANDLER: is empty" in said) == (2, True), said
 
 
+@pytest.mark.long
 async def test_page_status_doctor_and_log_suggest_commands_that_work(variables, api):
     await cancelled_task(api)
     variables["SITE_HANDLER"] = f"{APP}:fails"
@@ -197,6 +206,7 @@ async def test_page_status_doctor_and_log_suggest_commands_that_work(variables, 
     assert all("receiver quarantine" in text for text in (texts[0], *texts[2:]))
 
 
+@pytest.mark.long
 async def test_the_plain_command_suggests_its_settings_module(site):
     _, said = await ran(ReceiverProcess("init", variables=site | {"DJANGO_SETTINGS_MODULE": GUEST}))
     assert f"`DJANGO_SETTINGS_MODULE={GUEST} receiver consume`" in said

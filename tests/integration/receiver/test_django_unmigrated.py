@@ -7,6 +7,7 @@ from tests.integration.receiver.test_django import SiteProcess, dsn, site  # noq
 SITE = "tests.support.django_unmigrated"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["MIGRATION_MODULES", "MIGRATE"])
 async def test_the_test_database_has_all_tables(site, way):  # noqa: F811
     command = ("test", f"{SITE}.checks", f"--settings={SITE}.settings")

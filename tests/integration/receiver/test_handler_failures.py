@@ -151,6 +151,7 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
+@pytest.mark.long
 @pytest.mark.timeout(480)
 @pytest.mark.parametrize(
     ("bad", "window"), [(20, 4), pytest.param(300, 1000, marks=pytest.mark.long)], ids=["the window", "the receiver"]
@@ -167,6 +168,7 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
         assert {entry["task_id"] for entry in await shop.quarantine(bad)} == set(failing)
 
 
+@pytest.mark.long
 async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
     locked = await shop.results(40)
     values = ", ".join(f"('{task}', 'new', 0)" for task in locked)
@@ -200,6 +202,7 @@ async def test_a_result_that_fails_once_is_stored_by_its_next_attempt_and_leaves
     assert (await shop.run("status"))[0]["problems"] == []
 
 
+@pytest.mark.long
 async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop):
     tasks = await shop.failed_for_hours(5)
     await shop.sql("RENAME TABLE hidden TO orders")
@@ -287,6 +290,7 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
     assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
 
+@pytest.mark.long
 async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     shop.variables["RECEIVER_HTTP"] = "127.0.0.1:0"
     await shop.sql("RENAME TABLE orders TO hidden")

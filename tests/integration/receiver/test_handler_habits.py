@@ -445,6 +445,7 @@ async def test_reads_and_other_databases_are_no_mistake(receiver, lane, other_ds
         await apply(lane, router, 2)
 
 
+@pytest.mark.long
 async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed(receiver, api, variables, ran):
     await receiver.sql(business.TABLE)
     variables["RECEIVER_HANDLER"] = f"{business.__name__}:on_own_connection"
@@ -462,6 +463,7 @@ async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed
     assert logged["reason"] in before.said[0]
 
 
+@pytest.mark.long
 async def test_a_second_name_with_the_same_handler_is_reported_once(variables, api, ran):
     async def start_and(*commands, name, function):
         own = {"RECEIVER_NAME": name, "RECEIVER_HANDLER": f"{business.__name__}:{function}"}
@@ -478,6 +480,7 @@ async def test_a_second_name_with_the_same_handler_is_reported_once(variables, a
     assert await start_and("status", name="shop", function="on_result") == [1]
 
 
+@pytest.mark.long
 async def test_a_replay_under_a_second_name_asks_a_person_and_is_reported_after_a_script(receiver, variables, api, ran):
     await receiver.sql(business.TABLE)
     variables = variables | {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
@@ -517,6 +520,7 @@ async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler
         assert [one.code for one in await ran("status", "dismiss", "status", variables=usual)] == [1, 0, 0]
 
 
+@pytest.mark.long
 async def test_an_instance_without_the_handler_stores_nothing_once_one_with_it_has_started(
     receiver, api, variables, platform_dsn
 ):

@@ -126,7 +126,13 @@ def routed(function):
 
 
 @pytest.mark.parametrize(
-    "around", [lambda one: one, routed, lambda one: shapes.wrapped(routed(one))], ids=["alone", "routed", "wrapped"]
+    "around",
+    [
+        lambda one: one,
+        pytest.param(routed, marks=pytest.mark.long),
+        pytest.param(lambda one: shapes.wrapped(routed(one)), marks=pytest.mark.long),
+    ],
+    ids=["alone", "routed", "wrapped"],
 )
 async def test_every_shape_of_function_writes_its_row_once(receiver, around):
     await receiver.sql(shapes.TABLE)

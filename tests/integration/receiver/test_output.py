@@ -41,12 +41,14 @@ async def run(redirection: str, *command: str, variables: Mapping[str, str]) -> 
     return done.returncode, done.stderr.splitlines()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("redirection", "says"), [(">/dev/full", FULL), (">&-", CLOSED)], ids=["full", "closed"])
 async def test_init_says_that_it_could_not_print(receiver_dsns: ReceiverDSNs, redirection: str, says: str) -> None:
     variables = {"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()}
     assert await run(redirection, "cmd/receiver", "init", variables=variables) == (1, [says])
 
 
+@pytest.mark.long
 async def test_the_demo_says_that_it_could_not_print(
     tmp_path: Path, receiver_dsns: ReceiverDSNs, node: Node, credentials: dict[str, Any]
 ) -> None:
@@ -57,6 +59,7 @@ async def test_the_demo_says_that_it_could_not_print(
         assert (await receiver.view())["applied_events"] == 1
 
 
+@pytest.mark.long
 async def test_bootstrap_says_that_it_could_not_print(tmp_path: Path, platform_dsn: DSN) -> None:
     output = tmp_path / "credentials.json"
     names = ("--application", "shop", "--namespace", "output", "--environment", "test", "--queue", "orders")

@@ -138,6 +138,7 @@ MYSQL = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "said", "there"), MYSQL, ids=lambda value: value[0] if isinstance(value, tuple) else ""
 )
@@ -150,6 +151,7 @@ def test_each_fault_of_mysql_can_be_chosen(table: Table, options: tuple[str, ...
     wait_until(lambda: has(table, number) is there, "the outcome of the COMMIT")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["silent-connect", "dark-link"])
 def test_a_silent_fault_of_mysql_can_be_chosen(table: Table, fault: str) -> None:
     waiting = "import os, socket; from urllib.parse import urlsplit; at = urlsplit(os.environ['DEMO_DSN'])\n"
@@ -175,6 +177,7 @@ except (ConnectionClosed, TimeoutError) as error:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "said"),
     [
@@ -233,6 +236,7 @@ def test_the_commit_is_dropped_and_this_is_reported(table: Table) -> None:
     assert not has(table, number)
 
 
+@pytest.mark.long
 def test_a_command_that_a_signal_killed_has_the_shells_exit_code(table: Table) -> None:
     done = run(table, "--fault", "drop-commit-ok", command=committer(table.fresh(), -signal.SIGKILL))
     assert (done.returncode, done.stdout) == (137, "lost 2013\n")
@@ -246,6 +250,7 @@ def test_a_fault_that_never_fired_is_a_failure(table: Table) -> None:
     assert has(table, number)
 
 
+@pytest.mark.long
 def test_what_cannot_be_judged_is_a_failure(table: Table) -> None:
     text = COMMITTER.replace("connection.commit()", "connection.query('BEGIN')")
     command = (sys.executable, "-c", text, str(table.fresh()), "0")
@@ -254,6 +259,7 @@ def test_what_cannot_be_judged_is_a_failure(table: Table) -> None:
     assert "unrecognised BEGIN" in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("dsn", "reason"),
     [
@@ -275,6 +281,7 @@ def test_a_command_that_is_not_there_is_said(table: Table) -> None:
     assert "/no/such/command cannot be run: No such file or directory" in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_signals_reach_the_command_and_its_children(table: Table, number: signal.Signals) -> None:
     command = (sys.executable, "-c", WAITER, str(int(number)))

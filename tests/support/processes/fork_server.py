@@ -10,12 +10,15 @@ import gc
 import importlib
 import json
 import os
+import pkgutil
 import runpy
 import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+from tests.support.checkout import ROOT
 
 PRELOADED = (
     "anyio._backends._asyncio",
@@ -24,6 +27,7 @@ PRELOADED = (
     "orbit.server.run.admin",
     "orbit.server.run.serve",
     "receiver.cli",
+    *(f"receiver.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver" / "commands"])),
 )
 """A module that is missing here only costs time. None may start a thread, or import Django."""
 

@@ -21,8 +21,8 @@ echo "${{COMPREPLY[@]}}"
     ("program", "word", "completed"),
     [
         ("orbit", "s", "schedule sub serve"),
-        ("orbit-admin", "cre", "credentials"),
-        ("orbit-sandbox", "r", "run"),
+        pytest.param("orbit-admin", "cre", "credentials", marks=pytest.mark.long),
+        pytest.param("orbit-sandbox", "r", "run", marks=pytest.mark.long),
         ("receiver", "i", "init"),
     ],
 )

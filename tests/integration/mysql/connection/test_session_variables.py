@@ -9,6 +9,8 @@ import re
 import signal
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from orbit.mysql.checks.server import JUDGED
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.connection.session import settings
@@ -67,6 +69,7 @@ def _of_a_blocking_connection(dsn: DSN, text: str) -> tuple[Any, ...]:
     return tuple(row)
 
 
+@pytest.mark.long
 async def test_the_worst_defaults_lose_nothing(tmp_path: Path, own_mysql: MySQLServer) -> None:
     """From an empty server to a receiver's view, through every kind of connection that the project opens.
 

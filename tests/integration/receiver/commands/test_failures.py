@@ -169,6 +169,7 @@ async def test_each_cause_is_one_problem_and_its_command_repairs_it(shop: Shop) 
     assert (await shop.status())["problems"] == []
 
 
+@pytest.mark.long
 async def test_a_retry_makes_its_deliveries_due_so_that_they_are_acknowledged(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2")
     await shop.change("state = 'EXPIRED', attempt_budget = attempts", f"delivery_id = '{min(failed.values())}'")
@@ -178,6 +179,7 @@ async def test_a_retry_makes_its_deliveries_due_so_that_they_are_acknowledged(sh
     assert await shop.orders() == dict.fromkeys(failed, 1)
 
 
+@pytest.mark.long
 async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "order-3", "order-4", "order-5", "order-6", "other-1")
     both, without_row, denied, away, in_orbit, wanted, _ = failed.values()
@@ -220,6 +222,7 @@ async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     assert await shop.orders() == {tasks[wanted]: 1, tasks[without_row]: 1}
 
 
+@pytest.mark.long
 async def test_an_older_node_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     await shop.fail("order-1")
 
@@ -232,6 +235,7 @@ async def test_an_older_node_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatc
     assert (found["failing"], "too old" in found["failing_uncounted"], "too old" in problem) == (1, True, True)
 
 
+@pytest.mark.long
 async def test_a_receiver_that_is_frozen_for_six_minutes_is_a_problem(shop: Shop) -> None:
     async with shop.receiver() as process:
         await process.logged(message("consuming"))

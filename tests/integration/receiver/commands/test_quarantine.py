@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from structlog.testing import capture_logs
 
 from receiver import Receiver
@@ -128,6 +129,7 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     assert {row["state"] for row in await deliveries(platform_dsn, subscription_id)} == {"ACKED", "DISCARDED"}
 
 
+@pytest.mark.long
 async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
     ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
 ) -> None:

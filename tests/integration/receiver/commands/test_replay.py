@@ -169,6 +169,7 @@ async def replay_missing(client, settings):
         return replay.counts
 
 
+@pytest.mark.long
 async def test_large_results_survive_an_interruption_and_two_replays_at_once(
     join, api, receiver, platform_dsn, monkeypatch
 ):

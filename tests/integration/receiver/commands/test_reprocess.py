@@ -91,6 +91,7 @@ async def test_keys_have_their_turn_as_they_were_stored_but_a_run_of_an_earlier_
     assert (answer.out, await calls(receiver)) == ("processed=12 stale=0 pruned=0\n", list(events.values())[1:9])
 
 
+@pytest.mark.long
 async def test_after_a_kill_two_processes_finish_the_run_together(receiver, store, tmp_path):
     events = [(await store(number, key=f"k{number:02}")).event_id for number in range(60)]
     gate = tmp_path / "gate"

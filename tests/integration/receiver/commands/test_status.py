@@ -6,6 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 import httpx
+import pytest
 
 from orbit.protocol.http.permissions import GRANTED_BY
 from orbit.runtime.monitor import Address, alive, monitoring
@@ -129,6 +130,7 @@ async def test_one_outage_is_one_problem(ran: Commands, variables: dict[str, str
         assert "receiver init" in problem
 
 
+@pytest.mark.long
 async def test_open_reviews_are_counted_and_are_no_problem(
     ran: Commands, variables: dict[str, str], node: Node, api: Api
 ) -> None:

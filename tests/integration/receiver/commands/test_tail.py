@@ -7,6 +7,8 @@ import json
 import signal
 from typing import TYPE_CHECKING
 
+import pytest
+
 from receiver.commands import tail
 from receiver.commands.tail import Tail
 from receiver.inbox.event_sql import INDEX
@@ -75,6 +77,7 @@ async def test_it_ends_with_a_signal(receiver: Bench) -> None:
     assert f" outcome=applied event_type=task.succeeded task_id={'c' * 32} task_version=1 event_id={an_id(1)} " in line
 
 
+@pytest.mark.long
 async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
     variables = variables_without_orbit(receiver.dsns.run)
     variables["ORBIT_RECEIVER_DSN"] = variables["ORBIT_RECEIVER_DSN"].replace("@", "wrong@")
@@ -83,6 +86,7 @@ async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
     assert "password" in answer.said[-1]
 
 
+@pytest.mark.long
 async def test_the_readers_name_a_text_that_is_cut_off(ran: Commands, receiver: Bench) -> None:
     await receiver.store().apply(an_event(1, result="some text"))
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")

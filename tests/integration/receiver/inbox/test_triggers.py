@@ -37,6 +37,7 @@ STALE = Applied(applied=False, duplicate=False)
 KNOWN = Applied(applied=True, duplicate=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("time", ["BEFORE INSERT", "AFTER INSERT", "BEFORE UPDATE", "AFTER UPDATE"])
 @pytest.mark.parametrize("table", ["receiver_inbox", "receiver_task_views"])
 async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: str) -> None:

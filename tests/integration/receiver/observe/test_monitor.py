@@ -141,6 +141,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
     assert metrics["receiver_oldest_unconfirmed_seconds"] > 0
 
 
+@pytest.mark.long
 async def test_an_address_in_use_ends_it_before_it_takes_anything(
     ran: Commands, variables: dict[str, str], node: Node
 ) -> None:

@@ -43,6 +43,7 @@ def commit_as_another_server(dsn):
             cursor.execute(text)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("needs_gtids")
 @pytest.mark.parametrize("fault", ["killed", "wrong number"])
 async def test_after_a_failed_wait_the_relay_polls(application, receiver, fault):
@@ -60,6 +61,7 @@ async def test_after_a_failed_wait_the_relay_polls(application, receiver, fault)
         await application.until(order="submitted")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("connections", ["", "8"])
 async def test_doctor_says_what_the_relay_does(application, ran, has_gtids, connections):
     variables = application.variables | {"RECEIVER_MAX_CONNECTIONS": connections}

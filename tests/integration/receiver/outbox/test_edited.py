@@ -91,6 +91,7 @@ async def test_the_relay_sets_unreadable_rows_aside_and_submits_the_others(edite
     assert await edited.tasks() == sorted(key for key in sent if STATES[key] == "submitted")
 
 
+@pytest.mark.long
 async def test_commands_show_and_give_up_edited_rows(edited, ran):
     async def run(line):
         return (await ran(line, variables=edited.variables))[0]
@@ -108,6 +109,7 @@ async def test_commands_show_and_give_up_edited_rows(edited, ran):
     assert (await run("outbox discard --all")).out == f"discarded={len(ODD_DATES) - 1}\n"
 
 
+@pytest.mark.long
 async def test_the_page_and_the_metrics_show_edited_rows(edited):
     addresses = ("--http=127.0.0.1:0", "--page=127.0.0.1:0")
     async with ReceiverProcess("consume", *addresses, variables=edited.variables) as running:

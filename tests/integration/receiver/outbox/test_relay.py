@@ -135,6 +135,7 @@ async def gap_locked(application):
         yield
 
 
+@pytest.mark.long
 async def test_tasks_are_sent_once_while_a_rolled_back_savepoint_locks_the_index(application, gate, monkeypatch):
     async def count(data):
         sent.append(data.count(b'"operation_key"'))
@@ -157,6 +158,7 @@ async def test_tasks_are_sent_once_while_a_rolled_back_savepoint_locks_the_index
     assert await application.tasks() == ["a", "ahead", "b", "c"]
 
 
+@pytest.mark.long
 async def test_a_task_whose_sending_fails_while_the_index_is_locked_is_sent_again(application, gate, monkeypatch):
     async def fail_once(_):
         gate.judge = None
@@ -184,6 +186,7 @@ async def test_higher_priorities_are_sent_first(application, gate, monkeypatch):
     assert sent == ["urgent", "middle", "old", "new"]
 
 
+@pytest.mark.long
 async def test_the_age_of_a_task_is_reported_although_others_have_overtaken_it(application, receiver):
     await application.commit("old")
     await application.sql("UPDATE receiver_outbox SET created_at = SUBTIME(created_at, '1:00'), due_at = created_at")
@@ -297,6 +300,7 @@ async def test_verify_does_not_pass_for_tasks_that_it_may_not_read(receiver, pla
     assert (unused.code, used.code, [one["problem"] for one in used.objects]) == (0, 1, ["not_compared"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lacks", [True, False])
 async def test_doctor_notes_a_missing_permission_before_any_task_waits(
     application, platform_dsn, credentials, ran, lacks
@@ -368,6 +372,7 @@ async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded
     assert states == {"replaced": "waiting", "too_late": "submitted"}
 
 
+@pytest.mark.long
 async def test_the_metrics_count_what_waits_and_what_is_refused(application):
     await application.commit("sent", "refused", "waiting")
     later = "due_at = due_at + INTERVAL 1 DAY, created_at = created_at - INTERVAL 1 HOUR"
@@ -382,6 +387,7 @@ async def test_the_metrics_count_what_waits_and_what_is_refused(application):
     assert found["receiver_outbox_oldest_waiting_seconds"] >= 3600
 
 
+@pytest.mark.long
 async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):
     (unused,) = await ran("status", variables=application.variables)
     await application.sql("DROP TABLE receiver_outbox")
@@ -403,6 +409,7 @@ async def test_doctor_says_if_the_account_cannot_see_the_outbox(application, rec
     assert (status.code, [one["state"] for one in doctor.objects if one["check"] == "outbox"]) == (0, ["ok"])
 
 
+@pytest.mark.long
 async def test_statements_read_few_rows_of_a_large_table(application, receiver):
     await application.sql(
         "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, state,"

@@ -141,6 +141,7 @@ async def test_a_start_waits_for_a_first_binding_whose_commit_hangs(variables, r
     assert bound["database_id"] == "a" * 32
 
 
+@pytest.mark.long
 async def test_a_running_receiver_pauses_while_it_reaches_another_database(variables, receiver, api):
     swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
     async with ReceiverProcess("consume", variables=variables) as process:

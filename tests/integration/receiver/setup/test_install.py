@@ -182,6 +182,7 @@ async def test_foreign_keys_on_or_to_the_tables_are_seen_by_an_account_that_may_
     assert await init(receiver_dsns.init) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("host", "warnings"), [("127.0.0.1", 0), ("0.0.0.0", 1)])
 async def test_a_database_in_plain_text_beyond_loopback_is_warned_of_once(
     ran: Commands, receiver_dsns: ReceiverDSNs, host: str, warnings: int

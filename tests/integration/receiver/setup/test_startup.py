@@ -96,6 +96,7 @@ async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiv
     )
 
 
+@pytest.mark.long
 async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_of_its_settings(
     own_mysql: MySQLServer,
 ) -> None:

@@ -37,6 +37,7 @@ async def heard(end: socket.socket) -> str:
         return (await asyncio.get_running_loop().sock_recv(end, 100)).decode()
 
 
+@pytest.mark.long
 async def test_a_node(manager: socket.socket, platform_dsn: DSN) -> None:
     async with NodeProcess(platform_dsn) as node:
         assert await heard(manager) == "READY=1"

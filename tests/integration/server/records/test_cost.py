@@ -63,6 +63,7 @@ async def test_a_page_from_the_middle_reads_only_itself(node, times):
             assert reads < 60, statement.text
 
 
+@pytest.mark.long
 async def test_a_late_task_is_found_behind_delayed_ones(node):
     shop = await Shop.open(*node)
     queue_id = shop.caller.queue_id

@@ -180,6 +180,7 @@ def test_running_again_keeps_what_is_there(mysql: MySQLServer, migrated_dsn: DSN
     assert ask(mysql, migrated_dsn, "SELECT name FROM namespaces") == [("mine",)]
 
 
+@pytest.mark.long
 def test_two_runs_at_once_both_end_well(mysql: MySQLServer, empty_dsn: DSN) -> None:
     failures: list[BaseException] = []
 
@@ -199,6 +200,7 @@ def test_two_runs_at_once_both_end_well(mysql: MySQLServer, empty_dsn: DSN) -> N
     assert ask(mysql, empty_dsn, "SELECT version_num FROM alembic_version") == [(head_revision(),)]
 
 
+@pytest.mark.long
 def test_a_run_waits_for_another_one_only_so_long(mysql: MySQLServer, empty_dsn: DSN) -> None:
     with admin_cursor(mysql.admin) as cursor:
         cursor.execute("SELECT GET_LOCK(%s, 0)", (lock_name(empty_dsn),))
@@ -307,6 +309,7 @@ def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
     assert any(statement.startswith("ALTER") for statement in statements)
 
 
+@pytest.mark.long
 def test_more_than_an_addition_is_noticed(mysql, migrated_dsn):
     for statement, harms in {
         "CREATE TABLE later (a INT PRIMARY KEY)": False,
@@ -326,6 +329,7 @@ def test_more_than_an_addition_is_noticed(mysql, migrated_dsn):
         assert bool(harm(mysql, migrated_dsn, before, [statement])) == harms, statement
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("program", "force"), [("node", True), ("backup", False)])
 async def test_only_a_node_stops_a_harmful_migration(mysql, empty_dsn, program, force):
     await asyncio.to_thread(migrate, empty_dsn, revision="0016")

@@ -161,6 +161,7 @@ async def test_the_limits_are_where_they_are_said_to_be(raw: Raw, head: bytes, s
     assert (await raw.answer())[0] == status
 
 
+@pytest.mark.long
 async def test_the_limits_can_be_chosen(platform_dsn: DSN) -> None:
     options = ("--max-head-bytes", "8192", "--max-head-lines", "20")
     async with NodeProcess(platform_dsn, options=options) as process:

@@ -214,6 +214,7 @@ async def test_a_frame_of_the_largest_size_may_come_byte_by_byte(
     assert json.loads(answer)["body"]["capacity"] == 7
 
 
+@pytest.mark.long
 async def test_a_session_that_does_not_wait_for_answers_reads_why_it_ends(
     process: NodeProcess, session: tuple[Session, str]
 ) -> None:
@@ -243,6 +244,7 @@ async def test_requests_that_are_sent_ahead_are_answered_in_order_up_to_a_limit(
     assert b"must not have more than 100 requests without an answer" in answers[-1]
 
 
+@pytest.mark.long
 async def test_subscriptions_asked_for_in_a_loop(process: NodeProcess, credentials: dict[str, Any]) -> None:
     """The first 64 are made, and all others are refused with a reason. Nobody else waits for their locks."""
     body = json.dumps({"queue_id": credentials["queue_id"], "event_types": ["task.failed"]})

@@ -129,6 +129,7 @@ async def test_a_credential_is_rotated_without_a_gap_and_the_old_one_revoked(
     ]
 
 
+@pytest.mark.long
 def test_without_space_for_the_new_token_the_old_one_stays(admin: Admin, platform_dsn: DSN, tmp_path: Path) -> None:
     admin.run("bootstrap", *admin.names, "--output", str(tmp_path / "a.json"))
     [before] = admin.objects("credentials", "list")

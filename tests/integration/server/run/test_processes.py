@@ -170,6 +170,7 @@ def test_a_node_that_is_not_told_all_it_needs_exits_with_2(
     assert "my-secret" not in failed.stderr
 
 
+@pytest.mark.long
 def test_a_database_that_is_not_there_is_said_without_its_password() -> None:
     with refusing_database("my-secret") as dsn:
         served = run("orbit", "serve", "--listen", "127.0.0.1:0", ORBIT_MYSQL_DSN=dsn.render())
@@ -181,7 +182,7 @@ def test_a_database_that_is_not_there_is_said_without_its_password() -> None:
         assert "my-secret" not in failed.stderr + failed.stdout
 
 
-@pytest.mark.parametrize("which", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("which", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
 async def test_a_node_that_is_told_to_stop_answers_what_it_has_and_exits_with_0(
     platform_dsn: DSN, which: signal.Signals
 ) -> None:
@@ -227,6 +228,7 @@ async def test_the_log_of_a_node_holds_no_token_no_content_and_no_password(platf
         assert secret not in log
 
 
+@pytest.mark.long
 async def test_a_node_whose_port_is_taken_exits_with_1(platform_dsn: DSN, node: Node) -> None:
     address = node.base_url.removeprefix("http://")
 
@@ -241,6 +243,7 @@ async def test_a_node_whose_port_is_taken_exits_with_1(platform_dsn: DSN, node: 
     assert plain == f"error: {record['reason']}"
 
 
+@pytest.mark.long
 async def test_two_nodes_are_one_platform_and_one_may_die(platform_dsn: DSN) -> None:
     credentials = await fresh_credentials(platform_dsn)
     async with NodeProcess(platform_dsn) as first, NodeProcess(platform_dsn) as second:
@@ -269,6 +272,7 @@ async def refuses_connections(base_url: str) -> bool:
     return False
 
 
+@pytest.mark.long
 def test_a_server_that_may_lose_commits_is_refused_before_any_table(own_mysql: MySQLServer) -> None:
     made = own_mysql.create_database("unfit")
     dsn = own_mysql.create_account(made, PLATFORM_PRIVILEGES)

@@ -544,6 +544,7 @@ def test_memory_stays_proportional_to_the_document(name: str) -> None:
     assert peak < 64 * FRAME
 
 
+@pytest.mark.long
 def test_hostile_documents_of_full_size_take_seconds_of_processor_time_at_most() -> None:
     """The kernel ends the child when it has used 20 s of processor; quadratic time would need minutes for one case."""
     program = (

@@ -229,12 +229,13 @@ class Conversation(RuleBasedStateMachine):
 
 # No seed but the code: what follows counts what the conversations were about. Hypothesis also draws constants of the
 # modules that are loaded, so the counts differ between the whole suite and this file alone.
-SETTINGS = settings(max_examples=300, stateful_step_count=60, deadline=None, derandomize=True, database=None)
+SETTINGS = settings(stateful_step_count=60, deadline=None, derandomize=True, database=None)
 
 
-def test_random_conversations() -> None:
+@pytest.mark.parametrize("examples", [40, pytest.param(300, marks=pytest.mark.long)])
+def test_random_conversations(examples: int) -> None:
     Conversation.reached.clear()
-    run_state_machine_as_test(Conversation, settings=SETTINGS)
+    run_state_machine_as_test(Conversation, settings=settings(SETTINGS, max_examples=examples))
     # The run must have been about something.
     for happening in ("Welcomed", "Reply", "RefusedRequest", "Push", "Ended", "lost with requests open"):
         assert Conversation.reached[happening] > 0, Conversation.reached

@@ -7,7 +7,7 @@ from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.events.event import Event
@@ -366,8 +366,9 @@ class Consumer(RuleBasedStateMachine):
         assert len(owed) == self.book.counts.pending
 
 
-TestConsumer = Consumer.TestCase
-TestConsumer.settings = settings(max_examples=150, stateful_step_count=60, deadline=None)
+@pytest.mark.parametrize("examples", [30, pytest.param(150, marks=pytest.mark.long)])
+def test_random_consumers(examples: int) -> None:
+    run_state_machine_as_test(Consumer, settings=settings(max_examples=examples, stateful_step_count=60))
 
 
 def test_the_lease_of_a_running_handler_is_renewed_until_it_takes_too_long_or_is_refused() -> None:

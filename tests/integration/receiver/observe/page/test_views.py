@@ -430,6 +430,7 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(scene: S
     assert "orbit task show --key='-a$b'" in pages[-1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", ["10:01:00", "10:15:30"])
 async def test_a_period_that_was_counted_early_is_counted_again(
     scene: Scene, receiver: Bench, monkeypatch: pytest.MonkeyPatch, first: str

@@ -142,6 +142,7 @@ async def test_a_paused_subscription_collects_and_both_ways_may_be_repeated(api:
     assert len(await deliveries(node, subscription["subscription_id"])) == 1
 
 
+@pytest.mark.long
 async def test_an_event_goes_to_as_many_subscriptions_as_there_may_be(api: Api, node: Node) -> None:
     made = [(await api.subscribe(event_types=["task.submitted"])).json() for _ in range(64)]
 

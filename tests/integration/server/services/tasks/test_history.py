@@ -73,6 +73,7 @@ async def test_attempts_are_shown_with_outcome_decision_and_late_reports(
     assert first.lease_secret.reveal() not in str((one, two, three))
 
 
+@pytest.mark.long
 async def test_of_many_late_reports_the_first_are_shown_and_all_are_counted(
     api: Api, node: Node, credentials: dict[str, Any]
 ) -> None:

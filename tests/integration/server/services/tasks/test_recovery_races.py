@@ -181,6 +181,7 @@ def expected(answered: str, reported: Outcome | None, retryable: bool) -> tuple[
     raise AssertionError(f"{answered} is no answer to a cancellation")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_cancellation_meets_a_start_and_a_report(floor: Floor, seed: int) -> None:
     draw = random.Random(seed)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from tests.support.platform.reviews import Floor, resolve, retry
 from tests.support.receiver.bench import Bench
 from tests.support.receiver.process import (
@@ -70,6 +72,7 @@ async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_
     assert len(await receiver.inbox()) == 2 * len(tasks)
 
 
+@pytest.mark.long
 async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_stays(
     tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: Bench, platform_dsn: DSN
 ) -> None:

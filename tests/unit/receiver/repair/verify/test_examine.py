@@ -13,6 +13,7 @@ TASKS = [an_id(number, kind="c") for number in range(2 * PLACES)]
 """So many that most places have several."""
 
 
+@pytest.mark.long
 def test_the_order_does_not_matter_and_every_wrong_number_is_noticed() -> None:
     chance = random.Random(1)
     balance = Balance()
