@@ -151,7 +151,6 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
-@pytest.mark.long
 @pytest.mark.timeout(480)
 @pytest.mark.parametrize(
     ("bad", "window"), [(20, 4), pytest.param(300, 1000, marks=pytest.mark.long)], ids=["the window", "the receiver"]
