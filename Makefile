@@ -45,9 +45,9 @@ $(installed): $(locked) pyproject.toml
 	@$(venv)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation -e . >&2
 	@touch $@
 
-# The tests are bound by CPU, and each process collects all of them and has its own MySQL. Three keep two cores busy
-# while one waits. The slow files come first.
-parallel := --numprocesses 3 --dist loadfile --no-loadscope-reorder
+# The tests are bound by CPU, and each process collects all of them and has its own MySQL. Four keep two cores busy
+# while some wait. The slow files come first.
+parallel := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 
 .PHONY: lint
 lint: $(installed) ## Check style, types and imports between packages

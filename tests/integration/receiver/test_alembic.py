@@ -52,6 +52,7 @@ async def test_init_works_beside_alembic_and_leaves_it_nothing_to_do(project, re
         await asyncio.to_thread(command.check, project(WITH_FILTER.replace("receiver.include_name", "None")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["create_all", "revision"])
 async def test_tables_from_the_metadata_are_those_of_init(ran, way, project, receiver, variables):
     names = [name for row in await receiver.sql("SHOW TABLES") for name in row.values()]

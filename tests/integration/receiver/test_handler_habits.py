@@ -503,6 +503,7 @@ async def test_a_replay_under_a_second_name_asks_a_person_and_is_reported_after_
     assert ("same handler" in str(replayed.said), replayed.code, status.code) == (True, 0, 1)
 
 
+@pytest.mark.long
 async def test_repairs_warn_of_the_wrong_function_and_a_time_without_the_handler_is_reported(variables, ran):
     own, other = (f"{business.__name__}:{name}" for name in ("on_result", "on_own_connection"))
     usual = variables | {"RECEIVER_HANDLER": own}

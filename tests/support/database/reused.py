@@ -31,26 +31,27 @@ class ReusedDatabase:
     If anything but rows and added tables may have changed meanwhile, the next test gets a new one. All calls block.
     """
 
-    def __init__(self, server: MySQLServer) -> None:
-        self._server = server
-        self._spare: tuple[Database, ReceiverDSNs] | None = None
+    def __init__(self) -> None:
+        self._spare: dict[str, tuple[Database, ReceiverDSNs]] = {}
 
     @contextmanager
-    def lent(self) -> Iterator[ReceiverDSNs]:
-        (database, dsns), self._spare = self._spare or self._new(), None
+    def lent(self, server: MySQLServer) -> Iterator[ReceiverDSNs]:
+        key = server.admin.render()
+        database, dsns = self._spare.pop(key, None) or _new(server)
         with admin_cursor(database.admin) as cursor:
             before = _definitions(cursor)
         yield dsns
-        with admin_cursor(self._server.admin) as cursor:
+        with admin_cursor(server.admin) as cursor:
             if before and _definitions(cursor) == before:  # seekdb does not count
                 _empty(cursor, database.name)
-                self._spare = database, dsns
+                self._spare[key] = database, dsns
                 return
-        self._server.drop_database(database)
+        server.drop_database(database)
 
-    def _new(self) -> tuple[Database, ReceiverDSNs]:
-        database = self._server.create_database("receiver")
-        return database, install(receiver_accounts(self._server, database))
+
+def _new(server: MySQLServer) -> tuple[Database, ReceiverDSNs]:
+    database = server.create_database("receiver")
+    return database, install(receiver_accounts(server, database))
 
 
 def install(dsns: ReceiverDSNs) -> ReceiverDSNs:
@@ -80,3 +81,5 @@ def _empty(cursor, database: str) -> None:
     for table in tables:
         cursor.execute(f"DELETE FROM `{table}`" if table in metadata.tables else f"DROP TABLE `{table}`")
     cursor.execute("UNLOCK TABLES")
+    # Plans and estimates must not depend on the rows of an earlier test.
+    cursor.execute("ANALYZE TABLE " + ", ".join(f"`{table}`" for table in metadata.tables))

@@ -156,17 +156,19 @@ async def bench(dsns: ReceiverDSNs) -> AsyncIterator[Bench]:
 
 
 @pytest.fixture(scope="session")
-def reused_database(receiver_server: MySQLServer) -> ReusedDatabase:
-    return ReusedDatabase(receiver_server)
+def reused_database() -> ReusedDatabase:
+    return ReusedDatabase()
 
 
 @pytest.fixture
-def installed_dsns(request: pytest.FixtureRequest, reused_database: ReusedDatabase) -> Iterator[ReceiverDSNs]:
+def installed_dsns(
+    request: pytest.FixtureRequest, receiver_server: MySQLServer, reused_database: ReusedDatabase
+) -> Iterator[ReceiverDSNs]:
     """The accounts of a database with empty tables. It is a new one if the test also uses `receiver_dsns`."""
     if "receiver_dsns" in request.fixturenames:
         yield install(request.getfixturevalue("receiver_dsns"))
     else:
-        with reused_database.lent() as dsns:
+        with reused_database.lent(receiver_server) as dsns:
             yield dsns
 
 

@@ -232,10 +232,13 @@ class Conversation(RuleBasedStateMachine):
 SETTINGS = settings(stateful_step_count=60, deadline=None, derandomize=True, database=None)
 
 
-@pytest.mark.parametrize("examples", [40, pytest.param(300, marks=pytest.mark.long)])
-def test_random_conversations(examples: int) -> None:
+@pytest.mark.parametrize(
+    ("examples", "rare"),
+    [(40, ()), pytest.param(300, ("RefusedRequest", "Ended", "lost with requests open"), marks=pytest.mark.long)],
+)
+def test_random_conversations(examples: int, rare: tuple[str, ...]) -> None:
     Conversation.reached.clear()
     run_state_machine_as_test(Conversation, settings=settings(SETTINGS, max_examples=examples))
     # The run must have been about something.
-    for happening in ("Welcomed", "Reply", "RefusedRequest", "Push", "Ended", "lost with requests open"):
+    for happening in ("Welcomed", "Reply", "Push", *rare):
         assert Conversation.reached[happening] > 0, Conversation.reached

@@ -152,6 +152,7 @@ async def test_an_event_goes_to_as_many_subscriptions_as_there_may_be(api: Api, 
         assert len(await deliveries(node, subscription["subscription_id"])) == 1
 
 
+@pytest.mark.long
 async def test_the_65th_subscription_of_a_namespace_is_refused_whoever_asks(
     api: Api, node: Node, credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:

@@ -214,6 +214,7 @@ async def test_a_cancellation_meets_a_start_and_a_report(floor: Floor, seed: int
     assert seen[Moment.LAST] <= {"STATE_CONFLICT", "CANCELLED", "NEEDS_REVIEW"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_a_cancellation_meets_the_sweeper(floor: Floor, node: Node, seed: int) -> None:
     draw = random.Random(seed)

@@ -310,6 +310,7 @@ async def test_what_was_assigned_and_did_not_arrive_is_assigned_again(
         assert (await worker.assignment()).task.payload == {"n": "5"}
 
 
+@pytest.mark.long
 async def test_no_more_than_32_cancellations_are_told_until_attempts_end(api: Api, node: Node, token: str) -> None:
     """A client keeps 32 unread and closes beyond; those that are left follow, in a new session all of them."""
     hello = registration(api.queue_id, capacity=40, cancellation_notifications=True)
