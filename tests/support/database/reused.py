@@ -42,7 +42,7 @@ class ReusedDatabase:
             before = _definitions(cursor)
         yield dsns
         with admin_cursor(server.admin) as cursor:
-            if before and _definitions(cursor) == before:  # seekdb does not count
+            if _definitions(cursor) == before:
                 _empty(cursor, database.name)
                 self._spare[key] = database, dsns
                 return

@@ -165,7 +165,8 @@ def installed_dsns(
     request: pytest.FixtureRequest, receiver_server: MySQLServer, reused_database: ReusedDatabase
 ) -> Iterator[ReceiverDSNs]:
     """The accounts of a database with empty tables. It is a new one if the test also uses `receiver_dsns`."""
-    if "receiver_dsns" in request.fixturenames:
+    # Reuse rests on counters of MySQL, so it is not for seekdb.
+    if "receiver_dsns" in request.fixturenames or request.config.getoption("--seekdb"):
         yield install(request.getfixturevalue("receiver_dsns"))
     else:
         with reused_database.lent(receiver_server) as dsns:
