@@ -65,11 +65,10 @@ def _start(
             sys.stderr.write(f"error: {wrong}\n")
             raise SystemExit(USAGE)
         try:
-            main = load(where, extra)
+            load(where, extra)()  # `receiver` imports its libraries only when it runs a command
         except MissingExtra as error:
             sys.stderr.write(f"{program} {error}\n")
             raise SystemExit(USAGE) from None
-        main()
 
     run_command(command, drains=any(name in drains for name in sys.argv[1:2]), as_shell=runs_another)
 

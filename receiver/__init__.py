@@ -1,8 +1,8 @@
 """The receiver: event -> store -> acknowledge. Task results from Orbit in your own MySQL, each exactly once.
 
-cli                 the command `receiver`
+cli/                the command `receiver`: options and help texts
 service, testing    the receiver as a library, and the tests of handlers
-commands/           the commands other than init, demo and consume
+commands/           what each command does
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems and the page
 repair/             reprocess, verify and prune

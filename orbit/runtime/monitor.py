@@ -23,12 +23,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
 import h11
 import msgspec
 
+from orbit.runtime.address import Address as Address  # noqa: PLC0414 - those who listen import it from here
 from orbit.runtime.logs import get_logger
 
 if TYPE_CHECKING:
@@ -50,16 +51,6 @@ _FOLD: Final = re.compile(r"\r?\n[ \t]+")
 """A line that begins with a space continues the header before it."""
 
 _log: Final = get_logger(__name__)
-
-
-class Address(NamedTuple):
-    """Where to listen. Port 0 means any free port."""
-
-    host: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +81,6 @@ Pages: TypeAlias = Mapping[str, Callable[[], Awaitable[Page]]]
 
 class CannotListen(Exception):
     """The address cannot be used. The message says why."""
-
-
-def parse_address(text: str) -> Address:
-    """Read HOST:PORT, with brackets around an IPv6 address. Raises ValueError with the rule."""
-    host, colon, port = text.rpartition(":")
-    if not colon or not host or not (port.isascii() and port.isdecimal() and int(port) <= 65535):
-        raise ValueError("must be HOST:PORT")
-    return Address(host.removeprefix("[").removesuffix("]"), int(port))
 
 
 def health(problems: Mapping[str, str | None]) -> Page:

@@ -1,4 +1,4 @@
-"""Types of command line options that several programs have."""
+"""Command line options that several programs have. Help texts wait for this module, so it imports little."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from orbit.runtime.monitor import Address, parse_address
+from orbit.runtime.address import Address, parse_address
 from orbit.runtime.settings import SettingsError, clean
 from orbit.terminal.durations import Duration
 
 if TYPE_CHECKING:
     from typing import Never
 
+json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON objects, one on each line.")
 drain_option: Final = click.option(
     "--drain",
     type=Duration(timedelta(), timedelta(days=1)),

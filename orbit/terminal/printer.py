@@ -6,16 +6,16 @@ import shutil
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import Final
 
 import click
 import msgspec
 
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import Members, line, members, shown
+from orbit.terminal.options import json_option
 from orbit.terminal.tables import sheet, table
 
-json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON objects, one on each line.")
+__all__ = ["Printer", "json_option"]
 
 
 class Printer:

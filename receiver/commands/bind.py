@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import click
 from msgspec import UNSET
 
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
-from orbit.terminal.examples import examples
 from receiver.commands.run import say, with_settings
 from receiver.consume.run import find_subscription
 from receiver.settings import load_consume
@@ -23,16 +21,9 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@click.command(epilog=examples("receiver bind"))
 @with_settings(load_consume)
 async def bind(settings: ConsumeSettings) -> None:
-    """Bind the subscription to this name, database and handler.
-
-    The first `receiver consume` does this by itself. Run it to change RECEIVER_NAME or the database, or to go on
-    without RECEIVER_HANDLER. Stop the subscription's receivers first. Needs the permission events:manage.
-
-    For a new name, set RECEIVER_NAME to it, and ORBIT_SUBSCRIPTION_ID to the old name's subscription.
-    """
+    """Bind the subscription, and say what has changed."""
     configure_logging("WARNING")
     async with (
         OrbitClient(settings.url, settings.credentials) as client,

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import click
-
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
 from receiver.observe import mistakes
@@ -21,14 +18,9 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@click.command(epilog=examples("receiver dismiss"))
 @with_settings(load_consume)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Stop reporting the handler's past mistakes, and lost results.
-
-    Until you run this, `receiver status` reports a write that was not part of its event's transaction, and lost
-    results that Orbit no longer has, because your rows may be doubled or missing. What happens again is reported again.
-    """
+    """Dismiss the lost results and the mistakes, and name them."""
     configure_logging("WARNING")
     async with (
         OrbitClient(settings.url, settings.credentials) as client,

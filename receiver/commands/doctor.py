@@ -7,7 +7,6 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-import click
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
@@ -18,10 +17,8 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, members
-from orbit.terminal.printer import json_option
-from receiver.commands.errors import EXPECTED, sentence
+from receiver.commands.errors import expected, sentence
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
@@ -104,17 +101,8 @@ _UNTRIED: Final = Check(
 )
 
 
-@click.command(epilog=examples("receiver doctor", "receiver doctor --json"))
-@json_option
 def doctor(*, as_json: bool) -> None:
-    """Find out why consume does not start, and say what to do.
-
-    This checks the settings, the subscription, the server and the tables as `receiver consume` does when it starts, but
-    it does not end at the first problem. It also warns about privileges that the database account does not need,
-    and about the problems that `receiver status` finds.
-
-    The exit code is 0 if consume can start, and 1 otherwise.
-    """
+    """Print the checks, and exit with 1 if one has failed."""
     configure_logging("ERROR")
     if run(_doctor(as_json=as_json)):
         raise SystemExit(FAILURE)
@@ -167,7 +155,7 @@ async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Che
         settings = await located(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
-    except EXPECTED as error:
+    except expected() as error:
         return settings, Check(State.FAILED, "subscription", sentence(error), advice.for_subscription(error))
     return settings, Check(State.OK, "subscription")
 
@@ -246,7 +234,7 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
     except BindingRefused as error:
         detail, _, todo = str(error).rpartition("; ")
         return Check(State.FAILED, name, detail, todo)
-    except EXPECTED as error:
+    except expected() as error:
         return Check(State.FAILED, name, sentence(error))
     if database.unusable is not None:
         return Check(State.WARNING, name, f"{UNNOTICED}, because {database.unusable}", MIGRATE)

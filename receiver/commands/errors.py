@@ -2,42 +2,43 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Final
 
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime.extras import load
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
-from receiver.consume.demo import DemoFailed
-from receiver.consume.run import SubscriptionRefused
 from receiver.inbox.queries import TooLarge
 from receiver.repair import RepairRefused
-from receiver.restore.replay import ReplayRefused
 from receiver.settings import DSN_VARIABLE
 from receiver.setup.binding import BindingRefused
 from receiver.setup.install import InstallRefused
 from receiver.setup.migrate import MigrationRefused
 from receiver.setup.startup import DatabaseRefused
 
-EXPECTED: Final = (
+_EXPECTED: Final = (
     DatabaseError,
     OrbitError,
-    DemoFailed,
     InstallRefused,
     MigrationRefused,
     RepairRefused,
-    ReplayRefused,
     BindingRefused,
     DatabaseRefused,
-    SubscriptionRefused,
     SettingsError,
     CannotListen,
     TooLarge,
 )
-"""Errors whose messages come from this project, so they are safe to print: they contain no rows and no secrets."""
+_EXPECTED_IF_LOADED: Final = (
+    "receiver.consume.demo:DemoFailed",
+    "receiver.consume.run:SubscriptionRefused",
+    "receiver.restore.replay:ReplayRefused",
+)
+"""Most commands do not need these large modules, and one that is not imported raises nothing."""
 
 _HINTS: Final[dict[str, str]] = {
     ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
@@ -46,6 +47,11 @@ _HINTS: Final[dict[str, str]] = {
 }
 
 _log: Final = get_logger(__name__)
+
+
+def expected() -> tuple[type[Exception], ...]:
+    """Return the errors whose messages come from this project. They are safe to print: without rows and secrets."""
+    return *_EXPECTED, *(load(one) for one in _EXPECTED_IF_LOADED if one.partition(":")[0] in sys.modules)
 
 
 def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
@@ -74,7 +80,7 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
 
 def reason(error: BaseException) -> str:
     """Return why a receiver has ended. The text of an unexpected error is left out, because it can contain secrets."""
-    return sentence(error) if isinstance(error, EXPECTED) else f"unexpected {type(error).__name__}"
+    return sentence(error) if isinstance(error, expected()) else f"unexpected {type(error).__name__}"
 
 
 def log_end(error: Exception, subscription_id: str) -> None:

@@ -11,11 +11,9 @@ import click
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
-from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable, word
-from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.printer import Printer
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.outbox.outcome import State
 from receiver.outbox.rows import Outbox
@@ -29,26 +27,11 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 _OPEN: Final = (State.REFUSED, State.WAITING)
-_keys: Final = click.argument("keys", metavar="KEY...", nargs=-1)
-_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks, except those of other queues.")
 
 
-@click.group()
-def outbox() -> None:
-    """Look at tasks that are not submitted yet.
-
-    Your application commits tasks into the outbox, and a running receiver submits them to Orbit. A task that cannot be
-    submitted as it is becomes `refused`, and stays until you retry or discard it.
-    """
-    configure_logging("WARNING")
-
-
-@outbox.command("list")
-@click.option("--all", "everything", is_flag=True, help="Also list tasks that were submitted or discarded.")
-@json_option
 @with_settings(load)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
-    """List refused and waiting tasks, with the reasons."""
+    """Print the open rows, or all."""
     out = Printer(as_json, ("key", "state", "reason"))
     async with _opened(settings) as rows:
         with out.table(nothing="no tasks wait in the outbox"):
@@ -57,43 +40,25 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                     out.members(members_of(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 
-@outbox.command(epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"))
-@_keys
-@_all
-@click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
 @with_settings(load)
 async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to_this_queue: bool) -> None:
-    """Let refused tasks wait again.
-
-    A running receiver then submits them.
-    """
+    """Let refused rows wait again."""
     async with _opened(settings) as rows:
         await _decide(rows, partial(rows.retry, to_this_queue=to_this_queue), "retried", keys, everything=everything)
 
 
-@outbox.command(epilog=examples("receiver outbox discard order-17"))
-@_keys
-@_all
 @with_settings(load)
 async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) -> None:
-    """Give up tasks that are not submitted.
-
-    Their keys become free in the outbox, so that your application can write corrected tasks. A key that Orbit
-    already has with other content stays taken there.
-    """
+    """Discard open rows."""
     async with _opened(settings) as rows:
         if any(one.state == State.WAITING for one in await rows.keyed(*keys)):
             say("a waiting task may already have reached Orbit; to find out, run: orbit task show --key KEY")
         await _decide(rows, rows.discard, "discarded", keys, everything=everything)
 
 
-@outbox.command()
 @with_settings(load)
 async def resubmit(settings: Settings) -> None:
-    """Submit again all tasks that have no stored result.
-
-    Run this after a restore of Orbit's database, which may have lost some. Orbit recognises those that it still has.
-    """
+    """Let submitted rows without a result wait again."""
     async with _opened(settings) as rows:
         write_lines(f"resubmitted={await rows.resubmit()}")
 

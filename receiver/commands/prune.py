@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-import click
 from msgspec import UNSET
 
 from orbit.mysql.errors import TABLE_DENIED, NotCommitted
@@ -13,10 +12,8 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
-from orbit.terminal.durations import Duration
-from orbit.terminal.examples import examples
 from orbit.terminal.progress import progress
-from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
+from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.outbox.rows import Outbox
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.prune import Pruned, Pruner
@@ -29,38 +26,9 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from receiver.settings import Settings
 
-SHORTEST: Final = timedelta(days=1)
-LONGEST: Final = timedelta(days=36500)
 
-
-@click.command(epilog=examples("receiver prune --older-than 90d --dry-run", "receiver prune --older-than 90d"))
-@click.option(
-    "--older-than",
-    type=Duration(SHORTEST, LONGEST),
-    required=True,
-    help="Only what was stored so long ago, such as 90d; at least 1d.",
-)
-@click.option("--dry-run", is_flag=True, help="Change nothing, and say what would be removed.")
-@click.option(
-    "--tasks",
-    "whole_tasks",
-    is_flag=True,
-    help="Remove all rows of old tasks, with their views. This needs ORBIT_RECEIVER_PRUNE_DSN.",
-)
-@log_level_option
 def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
-    """Remove the results of old events from the inbox.
-
-    Everything else stays: the ids, the digests and the versions, so a late duplicate is still recognised, and the views
-    with the newest result of each task. Receivers can go on meanwhile. It is safe to interrupt and to repeat.
-
-    It first asks Orbit, and keeps every event that can still be delivered or retried. With --tasks, it only removes
-    tasks that Orbit has removed too (see orbit-admin queue retention).
-
-    It also deletes old rows of the outbox that are discarded or have a result, which needs the privilege DELETE.
-
-    This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
-    """
+    """Prune the outbox and then the inbox, and print the numbers."""
     settings = read_settings(load)
     dsn = read_settings(load_prune_dsn)
     if dsn is None and whole_tasks:

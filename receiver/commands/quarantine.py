@@ -21,17 +21,14 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import (
     DeliveryState,
     HTTPError,
-    Limits,
     OrbitClient,
     OrbitError,
     Subscription,
     TransportError,
     new_operation_key,
 )
-from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import members, shown, word
-from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.printer import Printer
 from receiver.commands.errors import sentence
 from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
 from receiver.commands.run import FAILURE, fail, say, with_settings
@@ -65,28 +62,10 @@ LATER: Final = (
 HELD_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
 
-_delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
-_cause: Final = click.option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
-_attempts: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
 
-
-@click.group()
-def quarantine() -> None:
-    """Look at refused events and try them again.
-
-    The receiver keeps events that conflict with stored ones, invalid events, and those for which your handler failed.
-    They are not acknowledged, so Orbit sends them again, with growing delays, until their deliveries are EXPIRED. Each
-    is named by the id of its delivery.
-    """
-    configure_logging("WARNING")
-
-
-@quarantine.command("list")
-@click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
-@json_option
 @with_settings(load)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
-    """List refused events, the last ones first. At most 1,000 are kept; `receiver status` counts all."""
+    """Print the open rows, or all."""
     out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
     async with open_tables(settings) as (_, rows):
         entries = await with_discards(await rows.entries())
@@ -96,16 +75,9 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                 out.members(_members(entry))
 
 
-@quarantine.command()
-@click.argument("delivery_id", type=IdArgument())
-@click.option("--show-event", is_flag=True, help="Also print the event, with its result.")
-@json_option
 @with_settings(load)
 async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
-    """Show a refused event, and how it differs from the stored one.
-
-    `different_members` has the names of the members that are not the same in both.
-    """
+    """Print one row, with the members that differ from the stored event."""
     async with open_tables(settings) as (queries, rows):
         if (found := await rows.read(delivery_id)) is None:
             fail(_unknown(delivery_id), FAILURE)
@@ -125,23 +97,11 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
     Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
 
 
-@quarantine.command(epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"))
-@_delivery_ids
-@click.option("--all", "everything", is_flag=True, help="Try all events that wait for a person, oldest first.")
-@click.option("--include-discarded", is_flag=True, help="Store the named events although a person has discarded them.")
-@json_option
 @with_settings(load_consume)
 async def retry(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
 ) -> None:
-    """Store refused events after their cause was removed.
-
-    Each is stored by the same rules and in the same transaction as an event that has just arrived, and your own
-    function in RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still
-    refused stays where it is. Orbit then sends the stored ones again, so that they are acknowledged.
-
-    The exit code is 0 if all events are stored, and 1 otherwise.
-    """
+    """Store the chosen events, and have Orbit send them again to be acknowledged."""
     _either(delivery_ids, everything, "--all")
     configure_logging("ERROR")
     out = Printer(as_json, one_by_one=True)
@@ -171,18 +131,9 @@ async def retry(
         raise SystemExit(FAILURE)
 
 
-@quarantine.command(
-    epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause version_conflict")
-)
-@_cause
-@_attempts(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")
 @with_settings(load_consume)
 async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
-    """Let Orbit send all failed results again now.
-
-    Run this after a repair. Results that wait for their next attempt come at once, and this try uses no attempt. Those
-    that are EXPIRED get new attempts, which needs the permission events:manage. Discarded results stay discarded.
-    """
+    """Have Orbit send the failed deliveries that are not discarded."""
     async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
         discarded = await rows.discarded()
 
@@ -193,19 +144,9 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     write_lines(f"waiting={waiting} expired={granted}")
 
 
-@quarantine.command(
-    epilog=examples("receiver quarantine discard DELIVERY_ID", "receiver quarantine discard --cause invalid")
-)
-@_delivery_ids
-@_cause
-@click.option("--delivery", "strict", is_flag=True, help="Exit with 1 if a delivery could not be discarded in Orbit.")
 @with_settings(load)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
-    """Give up refused events, here and in Orbit.
-
-    They are not stored, listed or counted any more. Nothing is deleted. Orbit's part needs the permission
-    events:manage. If it fails, the receiver still does not store the events, and the command says what remains to do.
-    """
+    """Discard the chosen events, first here and then in Orbit."""
     _either(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_again(lane)
@@ -233,15 +174,9 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         fail("; ".join(problems), FAILURE)
 
 
-@quarantine.command()
-@json_option
 @with_settings(load_consume)
 async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
-    """List deliveries that Orbit has given up, oldest first.
-
-    They have no attempts left. `quarantine` says what the receiver knows about the event; without it, the quarantine
-    was full or the event was not refused, and `cause` or the receiver's log has the reason.
-    """
+    """Print the expired deliveries, with what the quarantine knows of them."""
     first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
     out = Printer(as_json, ("delivery_id", "key", "handler", *first))
     async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
@@ -260,20 +195,9 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
             out.members(shown(members(one) | said, first=first))
 
 
-@quarantine.command(
-    epilog=examples(
-        "receiver quarantine grant DELIVERY_ID --attempts 5", "receiver quarantine grant --all --attempts 5"
-    )
-)
-@_delivery_ids
-@click.option("--all", "everything", is_flag=True, help="All deliveries of the subscription that are EXPIRED now.")
-@_attempts(required=True, help="Number of additional attempts.")
 @with_settings(load_consume)
 async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
-    """Let Orbit send expired deliveries again.
-
-    First remove the reason why they expired. Needs the permission events:manage.
-    """
+    """Give expired deliveries more attempts."""
     _either(delivery_ids, everything, "--all")
     async with OrbitClient(settings.url, settings.credentials) as client:
         listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []

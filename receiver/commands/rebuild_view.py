@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import click
-
 from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
-from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
 from orbit.terminal.progress import progress
-from receiver.commands.run import FAILURE, log_level_option, say, with_settings
+from receiver.commands.run import FAILURE, say, with_settings
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure
@@ -21,26 +17,9 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 
-@click.command("rebuild-view", epilog=examples("receiver rebuild-view --dry-run", "receiver rebuild-view"))
-@click.option("--task", "task_id", metavar="ID", type=IdArgument(), help="Only rebuild the view of this task.")
-@click.option("--dry-run", is_flag=True, help="Change nothing, and say how many views would change.")
-@click.option(
-    "--include-refused",
-    is_flag=True,
-    help="Also rebuild the views of tasks with a conflicting or invalid event that waits for a person. First make sure"
-    " that the stored events are right.",
-)
-@log_level_option
 @with_settings(load_dsn)
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
-    """Repair views that do not fit the stored events.
-
-    It prints the number of changes. Receivers can go on meanwhile. It deletes nothing, and does not change views whose
-    last event is missing. It also leaves out and names tasks with a conflicting or invalid event in the quarantine,
-    because that can be the right one. A failed handler leaves no task out. The account needs SELECT, INSERT and UPDATE.
-
-    The exit code is 0 if no problems remain, and 1 otherwise.
-    """
+    """Rebuild the views of all scopes, and say what remains."""
     warn_of_exposure(dsn)
     changes = left = 0
     left_out: set[str] = set()

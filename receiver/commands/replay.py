@@ -20,12 +20,9 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.sdk.usercode.named import is_named
-from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from orbit.terminal.times import Since
-from receiver.commands.run import FAILURE, fail, log_level_option, read_located, run, say
+from receiver.commands.run import FAILURE, fail, read_located, run, say
 from receiver.consume.run import find_subscription
 from receiver.handler.mistakes import Kind
 from receiver.observe import mistakes
@@ -43,22 +40,8 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@click.command(epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"))
-@click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
-@click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
-@click.option("--task", "task_id", type=IdArgument(), help="The results of this task.")
-@click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
-@click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
-@log_level_option
 def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:
-    """Get results from Orbit that the inbox lacks.
-
-    Each is stored as if it had just arrived, with your function in RECEIVER_HANDLER. Stored, pruned and discarded
-    events are skipped. Receivers can go on meanwhile. It is safe to interrupt and to repeat.
-
-    This needs the settings of `receiver consume`. With the permission tasks:read, --since, --task and --all also get
-    the application's results from before the subscription. The exit code is 1 if an event was refused.
-    """
+    """Replay the chosen results, and print the numbers."""
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_located()

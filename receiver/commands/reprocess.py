@@ -7,8 +7,6 @@ import traceback
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-import click
-
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidValue
@@ -18,10 +16,9 @@ from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.named import is_named
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver.commands.run import USAGE, fail, log_level_option, read_settings, run, say
+from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
@@ -41,19 +38,8 @@ if TYPE_CHECKING:
 _NAME_LENGTH: Final = 48
 
 
-@click.command(epilog=examples("receiver reprocess --run fix-totals --handler shop:on_result"))
-@click.option("--run", "name", metavar="NAME", required=True, help="The name under which the position is stored.")
-@click.option("--handler", "function", metavar="MODULE:FUNCTION", required=True, help="The function to call.")
-@log_level_option
 def reprocess(name: str, function: str) -> None:
-    """Run a function over the stored events.
-
-    Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
-    event and run. After an interruption or a failure, the same command goes on. Receivers can run meanwhile.
-
-    This is for one RECEIVER_NAME, with its earlier names, and one queue. It has the settings of
-    `receiver consume`, but does not ask Orbit.
-    """
+    """Begin or continue the run `name`, and print the numbers."""
     settings = read_settings(load)
     details = read_settings(wants_details)
     try:

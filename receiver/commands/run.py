@@ -15,7 +15,8 @@ from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
-from receiver.commands.errors import EXPECTED, sentence
+from receiver.commands.errors import expected, sentence
+from receiver.django.config import from_django
 from receiver.settings import DSN_VARIABLE, WRONG, load_consume
 from receiver.setup.subscribe import located
 
@@ -30,20 +31,22 @@ USAGE: Final = 2
 INTERRUPTED: Final = 130
 
 _SERVICES: Final = frozenset({"consume", "work"})
+_STORING: Final = frozenset({"consume", "replay", "bind", "doctor"})
+"""The commands that store results, or say how they will be stored."""
+_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
+"""Their commands have no --log-level, and log warnings."""
 
 T = TypeVar("T")
 
 _log: Final = get_logger(__name__)
 
-log_level_option: Final = click.option(
-    "--log-level",
-    default="INFO",
-    show_default=True,
-    type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False),
-    expose_value=False,
-    callback=lambda context, _, level: configure_logging(level.upper(), prints_data=context.info_name not in _SERVICES),
-    help="The lowest level that is logged.",
-)
+
+def prepare(command: str, log_level: str | None) -> None:
+    """Add Django's settings to the environment, and configure the log. `command` is the name of a module here."""
+    if command != "work":  # with --reload, its child must read Django's settings anew
+        os.environ.update(read_settings(partial(from_django, stores=command in _STORING)))
+    if log_level is not None or command in _GROUPS:
+        configure_logging(log_level or "WARNING", prints_data=command not in _SERVICES)
 
 
 def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
@@ -71,7 +74,7 @@ def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
     except InvalidConfiguration as error:
         work.close()
         fail(str(error), USAGE)
-    except EXPECTED as error:
+    except expected() as error:
         fail(sentence(error, variable), FAILURE)
     except (OutputFailed, OSError, click.UsageError):
         # The launcher and click report them.

@@ -1,41 +1,18 @@
-"""The options --http and --page, with which a running receiver serves its metrics and its web page."""
+"""The web page that a running receiver serves with --page."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
-
-import click
+from typing import TYPE_CHECKING
 
 from orbit.page.access import read_access
 from orbit.runtime.extras import MissingExtra
 from orbit.runtime.extras import load as load_extra
-from orbit.terminal.options import AddressOption
 from receiver.commands.run import USAGE, fail, read_settings
-from receiver.commands.status import http_option
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
-
-F = TypeVar("F", bound="Callable[..., Any]")
-
-
-def serving_options(command: F) -> F:
-    """Give a command the options --http and --page."""
-    page = click.option(
-        "--page",
-        type=AddressOption(),
-        envvar="RECEIVER_PAGE",
-        show_envvar=True,
-        help="Show the receiver's state in a browser at this address, such as 127.0.0.1:9480. Off by default.",
-    )
-    http = http_option(
-        help="Answer requests for /metrics, /livez and /readyz at this address, such as 127.0.0.1:9464. Off by default."
-    )
-    return http(page(command))
 
 
 def page_of(address: Address | None) -> ServePage | None:

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 import msgspec
 
 from orbit.mysql.lane import Lane
-from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import format_time, parse_key
-from orbit.runtime.logs import configure_logging
+from orbit.protocol.json.values import format_time
 from orbit.sdk import OrbitClient
-from orbit.terminal.ids import IdArgument
 from orbit.terminal.lines import line, members, shown, word
-from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.printer import Printer
 from receiver.commands.outbox import members_of as entry_members
 from receiver.commands.reading import (
     EVENT_FIRST,
@@ -42,36 +39,12 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import Quarantine
     from receiver.settings import Settings
 
-_SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
 
-
-def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
-    try:
-        return None if value is None else parse_key(value, "key")
-    except InvalidValue as error:
-        raise click.BadParameter(error.reason) from None
-
-
-@click.group()
-def show() -> None:
-    """Show what is stored about a task or an event."""
-    configure_logging("WARNING")
-
-
-@show.command("task")
-@click.argument("task_id", type=IdArgument(), required=False)
-@click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
-@_SHOW_RESULT
-@json_option
 @with_settings(load)
 async def show_task(
     settings: Settings, task_id: str | None, *, key: str | None, show_result: bool, as_json: bool
 ) -> None:
-    """Show the view of a task: its newest known state.
-
-    If a result of the task has failed, this says so, with the cause and the id of its delivery. With --key, it also
-    says what has become of the task in the outbox. The exit code is 1 while no result is stored.
-    """
+    """Print the view of a task, and what the quarantine and the outbox know of it."""
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with open_tables(settings) as (queries, rows):
@@ -109,18 +82,9 @@ async def show_task(
     Printer(as_json).members(shown(found, documents={"result"} if show_result else ()))
 
 
-@show.command("event")
-@click.argument("event_id", type=IdArgument())
-@_SHOW_RESULT
-@json_option
 @with_settings(load)
 async def show_event(settings: Settings, event_id: str, *, show_result: bool, as_json: bool) -> None:
-    """Show a stored event.
-
-    `intact` is false if the text no longer has the digest with which it was stored, or has another id than the row.
-    `event_id_in_text` is then this other id. `pruned` is true if `receiver prune` has removed the result, and
-    `result_sha256` is then its digest.
-    """
+    """Print a stored event, and whether it is intact."""
     async with open_tables(settings) as (queries, _):
         if (stored := await queries.event(event_id)) is None:
             _missing(settings, f"event {event_id}")

@@ -6,11 +6,9 @@ import asyncio
 import json
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-import click
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -20,10 +18,8 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import printable
-from orbit.terminal.options import AddressOption
-from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.printer import Printer
 from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
 from receiver.inbox.outcome import Outcome
@@ -56,29 +52,10 @@ SIGNS: Final = "signs"
 
 T = TypeVar("T")
 
-http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
 
-
-@click.command(epilog=examples("receiver status --http 127.0.0.1:9464"))
-@http_option(
-    help="The address that a running `receiver consume` was given with the same option. Without it, none is asked.",
-)
-@json_option
 @with_settings(load_consume)
 async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
-    """Show whether everything works.
-
-    This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
-    is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
-    have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
-    events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
-    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` are
-    those that no retry has replaced. They are not a problem of the receiver, and counting them needs tasks:read.
-
-    The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
-    if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
-    estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
-    """
+    """Print what `collect` finds, and exit with 1 if there are problems."""
     configure_logging("WARNING")
     found = await collect(settings, http)
     wrong = found["problems"]

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-import click
-
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import reader_left
 from orbit.runtime.shutdown import shutdown_signals
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import shown
-from orbit.terminal.printer import Printer, json_option
+from orbit.terminal.printer import Printer
 from receiver.commands.reading import EVENT_FIRST, members_of, open_tables
 from receiver.commands.run import say, with_settings
 from receiver.settings import load
@@ -55,18 +52,9 @@ class Tail:
         return events, missed
 
 
-@click.command(epilog=examples("receiver tail", "receiver tail --lines 0 --json"))
-@click.option(
-    "-n", "--lines", type=click.IntRange(0, PAGE), default=10, show_default=True, help="Number of earlier events."
-)
-@json_option
 @with_settings(load)
 async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
-    """Print events when they are stored, until Ctrl-C.
-
-    This shows the events of all instances with this RECEIVER_NAME and queue, but not those that were refused; the log
-    has them. An inbox with many rows needs an index for this; the command tells you which.
-    """
+    """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")
     with shutdown_signals(STOP_S) as shutdown:
         await shutdown.unless(_follow(settings, lines, Printer(as_json, one_by_one=True)))

@@ -5,18 +5,14 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-import click
-
 from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
-from orbit.terminal.examples import examples
 from orbit.terminal.lines import line, word
-from orbit.terminal.printer import json_option
 from orbit.terminal.progress import progress
 from receiver.commands.reading import discards_of_orbit
-from receiver.commands.run import FAILURE, clear_line, log_level_option, read_located, read_settings, run, say
+from receiver.commands.run import FAILURE, clear_line, read_located, read_settings, run, say
 from receiver.consume.run import find_subscription
 from receiver.outbox.rows import Outbox
 from receiver.repair.verify.examine import examine
@@ -35,31 +31,8 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
-@click.command("verify", epilog=examples("receiver verify", "receiver verify --platform --json"))
-@click.option(
-    "--platform",
-    is_flag=True,
-    help="Also find results that Orbit does not deliver any more, but that are not stored, views that"
-    " disagree with Orbit, and tasks of the outbox that Orbit has lost. This needs the same settings as consume.",
-)
-@click.option(
-    "--ignore",
-    "ignored",
-    type=click.Choice([one.value for one in Problem]),
-    metavar="PROBLEM",
-    multiple=True,
-    help="Leave out a kind of problem that you have dealt with, such as two_ends. It can be repeated.",
-)
-@json_option
-@log_level_option
 def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
-    """Check all stored events and views.
-
-    It prints one line for each problem, with the ids of the event and the task, and changes nothing. A refused event
-    that waits for a person is a problem too. Receivers can go on meanwhile. The account needs SELECT.
-
-    The exit code is 0 if there are no problems, and 1 otherwise.
-    """
+    """Print the problems, and exit with 1 if there are any."""
     settings = read_located() if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_exposure(dsn)

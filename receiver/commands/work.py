@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.runtime.extras import MissingExtra
 from orbit.runtime.extras import load as load_extra
 from orbit.runtime.garbage import collect_less_often
@@ -24,14 +23,12 @@ from orbit.runtime.shutdown import shutdown_signals
 from orbit.sdk.runner.service import HARD_STOP_S
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, is_named
-from orbit.terminal.examples import examples
-from orbit.terminal.options import drain_option
 from receiver.app.definition import App
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.errors import log_end
-from receiver.commands.run import FAILURE, USAGE, fail, log_level_option, read_settings, run, say
-from receiver.commands.serving import page_of, serving_options
+from receiver.commands.run import FAILURE, USAGE, fail, read_settings, run, say
+from receiver.commands.serving import page_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, is_debug, is_running
 from receiver.handler.call import VARIABLE
@@ -49,15 +46,6 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-@click.command(epilog=examples("receiver work shop:app", "python manage.py receiver work --reload"))
-@click.argument("name", metavar="[MODULE:APP]", required=False)
-@click.option(
-    "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
-)
-@click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
-@drain_option
-@serving_options
-@log_level_option
 def work(
     *,
     name: str | None,
@@ -67,13 +55,7 @@ def work(
     http: Address | None,
     page: Address | None,
 ) -> None:
-    """Run an App's tasks, and store their results.
-
-    MODULE:APP is its name, by default RECEIVER_HANDLER. In a Django project, leave it out: the tasks are those in each
-    app's tasks.py. This subscribes to the results if the queue has no subscription, and declares the schedules.
-
-    After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
-    """
+    """Load the App, and run it until a signal arrives."""
     drain_s = drain.total_seconds()
     if reload:
         _run_with_reload(drain_s)

@@ -10,6 +10,7 @@ import gc
 import importlib
 import json
 import os
+import pkgutil
 import signal
 import sys
 from contextlib import asynccontextmanager
@@ -104,7 +105,8 @@ def _forked(words: list[str], variables: dict[str, str]) -> tuple[int, str, str]
 
 
 if __name__ == "__main__":
-    for name in ("receiver.cli", "httpcore", "anyio._backends._asyncio"):
+    works = [f"receiver.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver" / "commands"])]
+    for name in ("receiver.cli", *works, "httpcore", "anyio._backends._asyncio"):
         importlib.import_module(name)
     gc.freeze()
     for request in sys.stdin:

@@ -13,7 +13,8 @@ import pytest
 
 from orbit.page.access import Access
 from orbit.runtime import monitor
-from orbit.runtime.monitor import Address, CannotListen, Page, alive, answering, health, monitoring, parse_address
+from orbit.runtime.address import Address, parse_address
+from orbit.runtime.monitor import CannotListen, Page, alive, answering, health, monitoring
 from tests.support.timeouts import time_out
 
 if TYPE_CHECKING:

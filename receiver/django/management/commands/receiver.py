@@ -4,13 +4,15 @@ import os
 import shlex
 import sys
 from argparse import ArgumentParser
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from django.core.management import BaseCommand, CommandError
 
 from orbit import launch
 from orbit.runtime import advice
-from receiver.settings import DSN_VARIABLE
+
+_DSN_VARIABLES: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE")
+"""They are not imported from `receiver.settings`, which would make --help wait for the SDK and SQLAlchemy."""
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
@@ -28,7 +30,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # - Django ships no types
         advice.program = shlex.join([*_program(argv[0]), "receiver", *given])
         sys.argv = [f"{argv[0]} receiver", *rest]
         if "--reload" not in rest:  # its child runs this again, with settings that may read the variable
-            for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE"):
+            for name in _DSN_VARIABLES:
                 os.environ.pop(name, None)
         launch.receiver()
 

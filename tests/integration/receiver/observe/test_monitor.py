@@ -12,7 +12,7 @@ import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
-from orbit.runtime.monitor import Address, parse_address
+from orbit.runtime.address import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.health import Health

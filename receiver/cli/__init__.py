@@ -1,0 +1,59 @@
+"""The command `receiver`: the options and help texts of its commands. Their work is in `receiver.commands`.
+
+Help, completion and wrong options must be quick, so this package imports no database driver and nothing of the SDK.
+
+lazy                 loads the work of a command when its arguments are right
+options              the options that several commands have
+running              init, migrate, demo, consume and work
+reading              doctor, status, show, tail and verify
+repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
+outbox, quarantine   the commands below these two
+
+Data goes to stdout, logs and errors to stderr.
+
+Exit codes: 0 for success (consume: after a drain); 1 for a failure; 2 for a wrong command or setting, before anything
+was changed; 130 if interrupted.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import click
+
+from orbit.runtime.extras import load
+from orbit.terminal.completion import completion
+from receiver.cli import outbox, quarantine, reading, repairing, running
+
+_FOR_PROGRAMS: Final = {
+    "run_consume": "receiver.commands.consume:run_consume",
+    "run_demo": "receiver.commands.demo:run_demo",
+}
+
+
+@click.group(
+    commands=[
+        *(running.init, running.migrate, running.demo, running.consume, running.work),
+        *(reading.doctor, reading.status, reading.show, reading.tail, reading.verify),
+        *(repairing.bind, repairing.dismiss, repairing.prune),
+        *(repairing.rebuild_view, repairing.replay, repairing.reprocess),
+        *(outbox.outbox, quarantine.quarantine, completion),
+    ],
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+@click.version_option(package_name="result-inbox")
+def main() -> None:
+    """Write Orbit's task results into your own MySQL database, each exactly once.
+
+    Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
+    demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE. Without ORBIT_SUBSCRIPTION_ID, the commands use
+    the subscription that `receiver init --subscribe` has made for this name and queue.
+    RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
+    """
+
+
+def __getattr__(name: str) -> Any:
+    """Import `run_consume` and `run_demo` when a program asks for them."""
+    if name not in _FOR_PROGRAMS:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return load(_FOR_PROGRAMS[name])

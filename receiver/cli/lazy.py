@@ -1,0 +1,37 @@
+"""A command whose work is only imported when its arguments are known to be right."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import click
+
+from orbit.runtime.extras import load
+
+_ARGUMENTS: Final = f"{__name__}.arguments"
+
+
+class LazyCommand(click.Command):
+    """Calls the function `work`, which is given as `module:attribute`, with the options other than --log-level.
+
+    The decorated function only has the help text.
+    """
+
+    def __init__(self, *, work: str, **attributes: Any) -> None:
+        super().__init__(**attributes)
+        self.work = work
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments, and keep them for `invoke`."""
+        ctx.meta[_ARGUMENTS] = list(args)
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Import the work, prepare the process, and run it. Raises MissingExtra."""
+        work = load(self.work, "receiver")
+        module = work.__module__.rpartition(".")[2]
+        load("receiver.commands.run:prepare")(module, ctx.params.get("log_level"))
+        # Parse again, because Django's settings can have added the variable of an option, such as RECEIVER_HTTP.
+        with self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent) as again:
+            again.params.pop("log_level", None)
+            return again.invoke(work, **again.params)

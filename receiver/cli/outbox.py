@@ -1,0 +1,66 @@
+"""The options and help texts of `receiver outbox`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from orbit.terminal.examples import examples
+from orbit.terminal.options import json_option
+from receiver.cli.lazy import LazyCommand
+
+_keys: Final = click.argument("keys", metavar="KEY...", nargs=-1)
+_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks, except those of other queues.")
+
+
+@click.group()
+def outbox() -> None:
+    """Look at tasks that are not submitted yet.
+
+    Your application commits tasks into the outbox, and a running receiver submits them to Orbit. A task that cannot be
+    submitted as it is becomes `refused`, and stays until you retry or discard it.
+    """
+
+
+@outbox.command("list", cls=LazyCommand, work="receiver.commands.outbox:list_entries")
+@click.option("--all", "everything", is_flag=True, help="Also list tasks that were submitted or discarded.")
+@json_option
+def list_entries() -> None:
+    """List refused and waiting tasks, with the reasons."""
+
+
+@outbox.command(
+    cls=LazyCommand,
+    work="receiver.commands.outbox:retry",
+    epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"),
+)
+@_keys
+@_all
+@click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
+def retry() -> None:
+    """Let refused tasks wait again.
+
+    A running receiver then submits them.
+    """
+
+
+@outbox.command(
+    cls=LazyCommand, work="receiver.commands.outbox:discard", epilog=examples("receiver outbox discard order-17")
+)
+@_keys
+@_all
+def discard() -> None:
+    """Give up tasks that are not submitted.
+
+    Their keys become free in the outbox, so that your application can write corrected tasks. A key that Orbit
+    already has with other content stays taken there.
+    """
+
+
+@outbox.command(cls=LazyCommand, work="receiver.commands.outbox:resubmit")
+def resubmit() -> None:
+    """Submit again all tasks that have no stored result.
+
+    Run this after a restore of Orbit's database, which may have lost some. Orbit recognises those that it still has.
+    """

@@ -1,0 +1,148 @@
+"""The options and help texts of the commands that change nothing."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_key
+from orbit.terminal.examples import examples
+from orbit.terminal.ids import IdArgument
+from orbit.terminal.options import json_option
+from receiver.cli.lazy import LazyCommand
+from receiver.cli.options import http_option, log_level_option
+from receiver.repair.verify.rules import Problem
+
+TAIL_MAX: Final = 200
+"""`receiver tail` reads its earlier events in one page of this size."""
+
+_SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
+
+
+def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
+    try:
+        return None if value is None else parse_key(value, "key")
+    except InvalidValue as error:
+        raise click.BadParameter(error.reason) from None
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.doctor:doctor",
+    epilog=examples("receiver doctor", "receiver doctor --json"),
+)
+@json_option
+def doctor() -> None:
+    """Find out why consume does not start, and say what to do.
+
+    This checks the settings, the subscription, the server and the tables as `receiver consume` does when it starts, but
+    it does not end at the first problem. It also warns about privileges that the database account does not need,
+    and about the problems that `receiver status` finds.
+
+    The exit code is 0 if consume can start, and 1 otherwise.
+    """
+
+
+@click.command(
+    cls=LazyCommand, work="receiver.commands.status:status", epilog=examples("receiver status --http 127.0.0.1:9464")
+)
+@http_option(
+    help="The address that a running `receiver consume` was given with the same option. Without it, none is asked.",
+)
+@json_option
+def status() -> None:
+    """Show whether everything works.
+
+    This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
+    is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
+    have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
+    events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
+    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` are
+    those that no retry has replaced. They are not a problem of the receiver, and counting them needs tasks:read.
+
+    The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
+    if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
+    estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
+    """
+
+
+@click.group()
+def show() -> None:
+    """Show what is stored about a task or an event."""
+
+
+@show.command("task", cls=LazyCommand, work="receiver.commands.show:show_task")
+@click.argument("task_id", type=IdArgument(), required=False)
+@click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
+@_SHOW_RESULT
+@json_option
+def show_task() -> None:
+    """Show the view of a task: its newest known state.
+
+    If a result of the task has failed, this says so, with the cause and the id of its delivery. With --key, it also
+    says what has become of the task in the outbox. The exit code is 1 while no result is stored.
+    """
+
+
+@show.command("event", cls=LazyCommand, work="receiver.commands.show:show_event")
+@click.argument("event_id", type=IdArgument())
+@_SHOW_RESULT
+@json_option
+def show_event() -> None:
+    """Show a stored event.
+
+    `intact` is false if the text no longer has the digest with which it was stored, or has another id than the row.
+    `event_id_in_text` is then this other id. `pruned` is true if `receiver prune` has removed the result, and
+    `result_sha256` is then its digest.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.tail:tail",
+    epilog=examples("receiver tail", "receiver tail --lines 0 --json"),
+)
+@click.option(
+    "-n", "--lines", type=click.IntRange(0, TAIL_MAX), default=10, show_default=True, help="Number of earlier events."
+)
+@json_option
+def tail() -> None:
+    """Print events when they are stored, until Ctrl-C.
+
+    This shows the events of all instances with this RECEIVER_NAME and queue, but not those that were refused; the log
+    has them. An inbox with many rows needs an index for this; the command tells you which.
+    """
+
+
+@click.command(
+    "verify",
+    cls=LazyCommand,
+    work="receiver.commands.verify:verify",
+    epilog=examples("receiver verify", "receiver verify --platform --json"),
+)
+@click.option(
+    "--platform",
+    is_flag=True,
+    help="Also find results that Orbit does not deliver any more, but that are not stored, views that"
+    " disagree with Orbit, and tasks of the outbox that Orbit has lost. This needs the same settings as consume.",
+)
+@click.option(
+    "--ignore",
+    "ignored",
+    type=click.Choice([one.value for one in Problem]),
+    metavar="PROBLEM",
+    multiple=True,
+    help="Leave out a kind of problem that you have dealt with, such as two_ends. It can be repeated.",
+)
+@json_option
+@log_level_option
+def verify() -> None:
+    """Check all stored events and views.
+
+    It prints one line for each problem, with the ids of the event and the task, and changes nothing. A refused event
+    that waits for a person is a problem too. Receivers can go on meanwhile. The account needs SELECT.
+
+    The exit code is 0 if there are no problems, and 1 otherwise.
+    """

@@ -1,0 +1,98 @@
+"""The options and help texts of the commands that set a receiver up and run it."""
+
+from __future__ import annotations
+
+import click
+
+from orbit.protocol.worker.frames import CAPACITY_MAX
+from orbit.terminal.examples import examples
+from orbit.terminal.options import drain_option
+from receiver.cli.lazy import LazyCommand
+from receiver.cli.options import log_level_option, serving_options
+
+
+@click.command(
+    cls=LazyCommand, work="receiver.commands.init:init_command", epilog=examples("receiver init --subscribe")
+)
+@click.option(
+    "--subscribe",
+    "subscribing",
+    is_flag=True,
+    help="Also subscribe to the results of the queue, and print the subscription's id.",
+)
+@log_level_option
+def init() -> None:
+    """Create the receiver's tables.
+
+    The database may already have your application's tables. The account needs the privilege CREATE.
+
+    With --subscribe, it also creates the subscription that `receiver consume` needs. This needs ORBIT_URL and
+    credentials with the permission events:manage. It is safe to repeat: the tables are not changed, and the same
+    RECEIVER_NAME and queue always get the same subscription.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.migrate:migrate",
+    epilog=examples("receiver migrate --check", "receiver migrate"),
+)
+@click.option("--check", is_flag=True, help="Change nothing, and exit with 1 if there is something to do.")
+@log_level_option
+def migrate() -> None:
+    """Bring the tables to the version of this receiver.
+
+    Run this after an upgrade. Receivers can go on meanwhile, also older ones. It is safe to repeat, whatever has ended
+    an earlier run. The account needs the privileges CREATE and SELECT.
+
+    Tables that somebody has changed so that events no longer fit are refused, and the message names the change.
+    """
+
+
+@click.command(cls=LazyCommand, work="receiver.commands.demo:demo_command")
+@log_level_option
+def demo() -> None:
+    """Cancel a task and show how its result reaches the tables.
+
+    Use a queue that nobody else uses.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.consume:consume_command",
+    epilog=examples("receiver consume --http 127.0.0.1:9464"),
+)
+@serving_options
+@log_level_option
+def consume() -> None:
+    """Consume a subscription until SIGTERM or SIGINT.
+
+    After the signal, it finishes its running transactions, within 10 s. A second signal stops it at once.
+
+    With an address that other machines can reach, --page needs a token in RECEIVER_PAGE_TOKEN. It is the password in
+    the browser.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.commands.work:work",
+    epilog=examples("receiver work shop:app", "python manage.py receiver work --reload"),
+)
+@click.argument("name", metavar="[MODULE:APP]", required=False)
+@click.option(
+    "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
+)
+@click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
+@drain_option
+@serving_options
+@log_level_option
+def work() -> None:
+    """Run an App's tasks, and store their results.
+
+    MODULE:APP is its name, by default RECEIVER_HANDLER. In a Django project, leave it out: the tasks are those in each
+    app's tasks.py. This subscribes to the results if the queue has no subscription, and declares the schedules.
+
+    After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
+    """

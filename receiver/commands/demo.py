@@ -1,0 +1,42 @@
+"""`receiver demo`: cancel a task, and show how its result is stored."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.output import write_lines
+from orbit.runtime.shutdown import Shutdown, shutdown_signals
+from receiver.commands.run import INTERRUPTED, read_settings, run, say
+from receiver.consume.demo import demo
+from receiver.settings import load, warn_of_exposure
+
+if TYPE_CHECKING:
+    from receiver.settings import Settings
+
+STOP_S: Final = 5.0
+"""How long the demo may take to stop after a signal."""
+
+
+def demo_command() -> None:
+    """Run the demo with the settings of the environment."""
+    run_demo(read_settings(load))
+
+
+def run_demo(settings: Settings) -> None:
+    """Run the demo. Print its two lines after everything in them was checked."""
+    warn_of_exposure(settings.dsn)
+
+    async def show_lines(shutdown: Shutdown) -> None:
+        write_lines(*await demo(settings, shutdown.drain))
+
+    async def work() -> bool:
+        with shutdown_signals(STOP_S, _interrupted) as shutdown:
+            return await shutdown.unless(show_lines(shutdown))
+
+    if not run(work()):
+        raise SystemExit(_interrupted())
+
+
+def _interrupted(_signals: int = 1) -> int:
+    say("error: interrupted; the demo's task, subscription and rows still exist")
+    return INTERRUPTED
