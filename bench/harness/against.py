@@ -1,12 +1,14 @@
 """Compare new code with old code: the reference is then the same benchmark with the code of another commit.
 
 The old code runs in the current environment, with its own servers and processes. It also runs with its own version of
-the benchmark, because benchmarks use modules that are not public.
+the benchmark, because benchmarks use modules that are not public. If the benchmark is newer than that commit, it gets
+the current file, which works if that only uses what the commit has.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -58,6 +60,8 @@ def against(name: str, commit: str, *, rounds: int, scale: float) -> Iterator[Ru
     try:
         root = run_folder.path / "code"
         _check_out(commit, root)
+        if not (root / (file := f"bench/benchmarks/{name}.py")).exists():
+            shutil.copy(ROOT / file, root / file)
         with Agent("bench.subject", name, str(scale), environ=os.environ, folder=run_folder.path, root=root) as code:
             yield Against(name, code, commit, rounds=rounds, scale=scale)
     finally:

@@ -1,4 +1,4 @@
-"""`python -m bench` as a process on a real platform: the lines that it prints, and no word about speed."""
+"""`python -m bench` as a process on a real platform: the lines that it prints."""
 
 from __future__ import annotations
 
@@ -56,6 +56,23 @@ def test_the_code_of_a_commit_can_take_the_place_of_the_reference(tmp_path: Path
     ).stdout.strip()
     assert {line["reference_name"] for line in lines} == {f"Event.parse at {commit}"}
     assert (tmp_path / f"json-against-{commit}.json").exists()
+
+
+def test_start_compares_django_and_the_commands_with_their_references():
+    lines = bench("start")
+    assert [(line["case"], line["unit"], line["reference_name"]) for line in lines] == [
+        ("django.setup()", "CPU ms", "without"),
+        ("django.setup()", "MiB", "without"),
+        ("help", "CPU ms", "orbit --help"),
+        ("a wrong option", "CPU ms", "orbit --help"),
+    ]
+    assert lines[1]["subject"] > lines[1]["reference"] > 0  # only one of the projects has loaded our app
+
+
+def test_a_commit_that_is_older_than_a_benchmark_is_measured_with_its_own_code():
+    *_, wrong_option = bench("start", "--against=5107209d")
+    assert wrong_option["reference_name"].startswith("receiver consume --nope at 5107209")
+    assert wrong_option["ratio_median"] < 0.5  # that release imports everything first
 
 
 def test_sizing_has_a_line_for_each_growing_table_and_each_command():
