@@ -17,18 +17,16 @@ was changed; 130 if interrupted.
 
 from __future__ import annotations
 
-from typing import Any, Final
-
 import click
 
-from orbit.runtime.extras import load
+from orbit.runtime.exports import lazy_exports
 from orbit.terminal.completion import completion
 from receiver.cli import outbox, quarantine, reading, repairing, running
 
-_FOR_PROGRAMS: Final = {
-    "run_consume": "receiver.commands.consume:run_consume",
-    "run_demo": "receiver.commands.demo:run_demo",
-}
+__all__ = ["main", "run_consume", "run_demo"]
+__getattr__, __dir__ = lazy_exports(
+    __name__, {"receiver.commands.consume": "run_consume", "receiver.commands.demo": "run_demo"}
+)
 
 
 @click.group(
@@ -50,10 +48,3 @@ def main() -> None:
     the subscription that `receiver init --subscribe` has made for this name and queue.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """
-
-
-def __getattr__(name: str) -> Any:
-    """Import `run_consume` and `run_demo` when a program asks for them."""
-    if name not in _FOR_PROGRAMS:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return load(_FOR_PROGRAMS[name])
