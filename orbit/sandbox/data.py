@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 _LOCK: Final = "orbit-dev.lock"
 """The first file in the folder. It marks the folder as ours, even if the first start was interrupted."""
 _STATE: Final = "state.json"
+_IGNORED: Final = frozenset({".gitkeep", ".keep", ".DS_Store", "Thumbs.db", "desktop.ini", "lost+found"})
+"""What git's users, file managers and file systems put into an empty folder. Other hidden files are somebody's data."""
 
 
 class Data:
@@ -61,8 +63,12 @@ def open_data(path: Path) -> Iterator[Data]:
     """Create or open the folder for this process alone. It is never removed. Raises SandboxError or OSError."""
     path = path.resolve()
     path.mkdir(parents=True, exist_ok=True)
-    if any(path.iterdir()) and not (path / _LOCK).exists():
-        raise SandboxError(f"{path} is not empty and was not made by `orbit dev --data`; name a new or empty folder")
+    found = sorted({one.name for one in path.iterdir()} - _IGNORED)
+    if found and _LOCK not in found:
+        has = repr(found[0]) + (f" and {len(found) - 1} more" if found[1:] else "")
+        raise SandboxError(
+            f"{path} is not empty (it has {has}) and was not made by `orbit dev --data`; name a new or empty folder"
+        )
     with (path / _LOCK).open("a") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
