@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import textwrap
+import unicodedata
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -12,6 +14,9 @@ from orbit.terminal.lines import Members, plain
 WRAPPED: Final = 40
 """Longer texts are wrapped. Ids and times are shorter, so that they can be copied."""
 _GAP: Final = 2
+_FILLER: Final = "\0"
+"""A Chinese character takes two columns, but textwrap and tabulate count characters. So it is followed by this one
+during the layout. No cell has it otherwise, and it has no width for a tabulate that finds the package wcwidth."""
 
 tabulate.MIN_PADDING = 0  # otherwise, a column is wider than its name
 
@@ -24,8 +29,8 @@ def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -
     """
     present = dict.fromkeys(name for one in objects for name in one)
     names = [name for name in dict.fromkeys(first) | present if name in present]
-    rows = [[plain(one[name]) if name in one else "" for name in names] for one in objects]
-    widths = [min(max(map(len, column)), WRAPPED) for column in zip(*rows, strict=True)]
+    rows = [[_cell(plain(one[name])) if name in one else "" for name in names] for one in objects]
+    widths = [max(len(line) for cell in column for line in cell.split("\n")) for column in zip(*rows, strict=True)]
     fitting = 0
     used = -_GAP
     for name, text_width in zip(names, widths, strict=True):
@@ -38,9 +43,17 @@ def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -
         names[:fitting],
         tablefmt="plain",
         disable_numparse=True,
-        maxcolwidths=[WRAPPED] * fitting,
     )
-    return text
+    return text.replace(_FILLER, "")
+
+
+def _cell(text: str) -> str:
+    # A line can end between a character and its filler, so each line is filled anew.
+    return "\n".join(_filled(line.replace(_FILLER, "")) for line in textwrap.wrap(_filled(text), WRAPPED))
+
+
+def _filled(text: str) -> str:
+    return "".join(sign + _FILLER if unicodedata.east_asian_width(sign) in {"W", "F"} else sign for sign in text)
 
 
 def sheet(given: Members) -> str:
