@@ -35,8 +35,13 @@ _LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTAL
 
 
 def class_name(value: object) -> str:
-    """Return the name of the class of an exception, or of any value, in printable ASCII."""
-    return ascii(_NAME.__get__(type(value)))[1:-1][:CLASS_NAME_MAX]
+    """Return the name of the class of an exception, or of any value, in printable characters."""
+    return _escaped(_NAME.__get__(type(value)))[:CLASS_NAME_MAX]
+
+
+def _escaped(name: str) -> str:
+    """Escape control characters and backslashes, as in a Python string. Letters of any language stay."""
+    return str.__repr__(name)[1:-1]
 
 
 def is_a(error: BaseException, *kinds: type[BaseException]) -> bool:
@@ -78,13 +83,13 @@ def line_of(error: BaseException) -> str:
 
 
 def portable_line(error: BaseException) -> str:
-    """Return `line_of` in printable ASCII, and without the folder from which Python has imported the file.
+    """Return `line_of` in printable characters, and without the folder from which Python has imported the file.
 
     So the same line has the same text on every machine, and in every release that has a folder of its own.
     """
     line = line_of(error)
     folders = (f"{os.path.abspath(one).rstrip('/')}/" for one in sys.path)  # noqa: PTH100 - a link must stay as it is
-    return ascii(min((line.removeprefix(one) for one in folders), key=len, default=line))[1:-1][-LINE_MAX:]
+    return _escaped(min((line.removeprefix(one) for one in folders), key=len, default=line))[-LINE_MAX:]
 
 
 def line_among(lines: list[str]) -> str:

@@ -231,18 +231,18 @@ class OrbitClient(ScheduleMethods):
         leaves out those that have got the state earlier.
         """
         query = query_of(state=state, after=after, limit=limit, since=None if since is None else format_time(since))
-        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
+        return await self._tasks.page(query)
 
     async def list_task_causes(self) -> TaskCauses:
         """Count the tasks that need review or have failed, by handler and cause. Safe to repeat."""
-        return await self._http.call("GET", "/v1/task-causes", TaskCauses)
+        return await self._tasks.causes()
 
     async def find_tasks(
         self, key: str, *, state: TaskState | None = None, after: str | None = None, limit: int | None = None
     ) -> TaskPage:
         """Return one page of the task with this operation key and its manual retries, oldest first. Safe to repeat."""
         query = query_of(key=check_operation_key(key), state=state, after=after, limit=limit)
-        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
+        return await self._tasks.page(query)
 
     async def get_task(self, task_id: str) -> Task:
         """Return the current state of a task. Safe to repeat."""

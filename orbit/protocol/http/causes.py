@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+import re
+from typing import Final
+
+from msgspec import UNSET, Struct, UnsetType
 
 from orbit.protocol.http.tasks import HandlerName, TaskState, Time
+
+# A doubled backslash is matched too, so that its second half does not begin an escape.
+_ESCAPE: Final = re.compile(r"\\(?:\\|x([0-9a-f]{2})|u([0-9a-f]{4})|U(000[0-9a-f]{5}))")
 
 
 class TaskCause(Struct, frozen=True, kw_only=True):
     """The tasks of one handler in one state with one cause, such as `KeyError at shop/tasks.py:14`.
 
     `retried` of them were replaced by a manual retry, and the `open` ones were not. `newest_at` is when the last one
-    got its state.
+    got its state. `error_codes` are the different error codes of these tasks; an older node does not send them.
     """
 
     handler: HandlerName
@@ -20,6 +26,7 @@ class TaskCause(Struct, frozen=True, kw_only=True):
     open: int
     retried: int
     newest_at: Time
+    error_codes: list[str] | UnsetType = UNSET
 
 
 class TaskCauses(Struct, frozen=True, kw_only=True):
@@ -30,3 +37,24 @@ class TaskCauses(Struct, frozen=True, kw_only=True):
 
     causes: list[TaskCause]
     incomplete: list[TaskState]
+
+
+def readable(cause: str) -> str:
+    """Return a cause with the letters of any language as they are, and what cannot be printed as a Python escape.
+
+    Older workers have escaped everything but ASCII, and their reports stay stored. This gives both forms the same text.
+    Applying it again changes nothing.
+    """
+    return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in _ESCAPE.sub(_letter, cause))
+
+
+def _letter(escape: re.Match[str]) -> str:
+    if escape.lastindex is None:
+        return escape[0]
+    sign = chr(int(escape[escape.lastindex], 16))
+    return sign if sign.isprintable() and not sign.isascii() else escape[0]
+
+
+def has_place(cause: str) -> bool:
+    """Whether a cause says where it arose. One that does not is a bare class or code, which others can have too."""
+    return " at " in cause

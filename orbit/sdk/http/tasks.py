@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias, TypeVar
 
@@ -28,7 +28,18 @@ from orbit.protocol.http.batch import (
     SubmitVerdicts,
     TaskSubmitted,
 )
-from orbit.protocol.http.tasks import CancelTask, ErrorBody, RecoverySafety, SubmitTask, Task, TaskAccepted, to_json
+from orbit.protocol.http.causes import TaskCause, TaskCauses, readable
+from orbit.protocol.http.tasks import (
+    CancelTask,
+    ErrorBody,
+    RecoverySafety,
+    SubmitTask,
+    Task,
+    TaskAccepted,
+    TaskPage,
+    TaskSummary,
+    to_json,
+)
 from orbit.protocol.json.typed import typed_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
@@ -42,6 +53,7 @@ _UNREADABLE: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.PAYLOAD_TO
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+C = TypeVar("C", TaskSummary, TaskCause)
 SubmitResult: TypeAlias = TaskSubmitted | OrbitError
 """The result of one task of `OrbitClient.submit_many`."""
 Keyed: TypeAlias = tuple[str, SubmitTask] | tuple[str, SubmitTask, TraceContext | None]
@@ -92,6 +104,16 @@ class TaskCalls:
     async def cancel(self, task_id: str) -> Task:
         """Cancel one task. The id must be valid."""
         return await self._http.call("POST", f"/v1/tasks/{task_id}/cancel", Task, body=CancelTask())
+
+    async def page(self, query: Mapping[str, str]) -> TaskPage:
+        """Read one page of a list of tasks."""
+        page = await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
+        return structs.replace(page, tasks=[_with_readable_cause(one) for one in page.tasks])
+
+    async def causes(self) -> TaskCauses:
+        """Read the numbers of tasks by cause."""
+        counted = await self._http.call("GET", "/v1/task-causes", TaskCauses)
+        return structs.replace(counted, causes=[_with_readable_cause(one) for one in counted.causes])
 
     async def submit_many(self, tasks: Iterable[Keyed]) -> list[SubmitResult]:
         """Submit tasks with few requests, one after the other."""
@@ -245,6 +267,11 @@ class TaskCalls:
 
     async def _get_alone(self, task_id: str) -> Task:
         return await self._http.call("GET", f"/v1/tasks/{task_id}", Task)
+
+
+def _with_readable_cause(one: C) -> C:
+    """An older node passes on the escapes in which an older worker has written names that are not ASCII."""
+    return structs.replace(one, cause=readable(one.cause)) if one.cause else one
 
 
 def _keyed(entry: _Entry) -> SubmitEntry:

@@ -109,7 +109,10 @@ async def count(tx: Transaction, queue_id: str, application_id: str) -> TaskCaus
             none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)
             before = groups.get((handler, cause), none)
             groups[handler, cause] = replace(
-                none, open=before.open + number - int(retried), retried=before.retried + int(retried)
+                none,
+                open=before.open + number - int(retried),
+                retried=before.retried + int(retried),
+                error_codes=sorted({*(before.error_codes or ()), *([code] if code else [])}),
             )
         found.causes.extend(sorted(groups.values(), key=lambda one: (-one.open, one.handler, one.cause))[:CAUSES])
         if len(groups) > CAUSES or sum(row[0] for row in rows) == COUNTED:
