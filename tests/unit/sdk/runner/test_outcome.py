@@ -140,7 +140,7 @@ def test_an_exceptions_class_is_reported_and_nothing_of_its_text() -> None:
     named = raised(strange(), LIMITS)
     assert isinstance(named, Broke)
     assert named.exception is not None
-    assert named.exception.isascii()
+    assert named.exception.isprintable()
     assert len(named.exception) == 128
 
 
