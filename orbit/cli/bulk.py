@@ -16,7 +16,7 @@ import msgspec
 
 from orbit.cli.pages import PAGE, every
 from orbit.cli.run import Failed, say
-from orbit.cli.selection import Selection
+from orbit.cli.selection import Kind, Selection
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, Task, TaskState, TaskSummary
@@ -33,10 +33,14 @@ CHANGED: Final = "changed_meanwhile"
 
 @dataclass(slots=True)
 class Plan:
-    """The ids of the tasks to change, each with its `effect_uncertain`, and the number of other tasks by reason."""
+    """The ids of the tasks to change, each with its `effect_uncertain`, and the number of other tasks by reason.
+
+    `searched` has the kinds of all tasks that --all has looked at, also of those that it has not selected.
+    """
 
     tasks: dict[str, bool] = field(default_factory=dict)
     skipped: Counter[str] = field(default_factory=Counter)
+    searched: set[Kind] = field(default_factory=set)
 
     def add(self, task: Task | TaskSummary, reason_to_skip: str | None) -> None:
         """Take a task, unless there is a reason to skip it."""
@@ -69,6 +73,7 @@ async def plan_all(client: OrbitClient, change: Change, states: Iterable[TaskSta
     for state in states:
         read = partial(selection.page, client, state, limit=PAGE)
         async for page in every(read):
+            plan.searched.update(map(Kind.of_task, page.tasks))
             for task in filter(selection.has, page.tasks):
                 plan.add(task, change.skip_listed(task))
     return plan

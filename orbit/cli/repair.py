@@ -13,6 +13,7 @@ from msgspec import UNSET
 
 from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
+from orbit.cli.misses import misses
 from orbit.cli.pages import every
 from orbit.cli.run import F, key_option, operation_key, print_answer, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
@@ -39,8 +40,14 @@ def _target_options(states: Sequence[TaskState], default: str) -> Callable[[F], 
     choices = click.Choice([state.value for state in states], case_sensitive=False)
     options: tuple[Callable[[F], F], ...] = (
         click.argument("task_ids", metavar="[TASK_ID]...", nargs=-1, type=IdArgument()),
-        click.option("--all", "everything", is_flag=True, help="All tasks that the next four options select."),
-        click.option("--state", type=choices, help=f"Only the tasks in this state. The default is {default}."),
+        click.option("--all", "everything", is_flag=True, help="All tasks that the next five options select."),
+        click.option(
+            "--state",
+            "states",
+            type=choices,
+            multiple=True,
+            help=f"Only the tasks in this state; repeat it for several. The default is {default}.",
+        ),
         selection_options,
         click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be changed."),
     )
@@ -59,17 +66,19 @@ class _Targets:
 
     task_ids: Sequence[str]
     everything: bool
-    state: str | None
-    handler: str | None
-    cause: str | None
+    states: Sequence[str]
+    handlers: Sequence[str]
+    causes: Sequence[str]
+    exact: bool
     since: datetime | None
     dry_run: bool
 
     def __post_init__(self) -> None:
         if bool(self.task_ids) is self.everything:
             raise click.UsageError("give either the ids of tasks, or --all")
-        for name in ("state", "handler", "cause", "since"):
-            self.only_with_all(f"--{name}", given=getattr(self, name) is not None)
+        values = (self.states, self.handlers, self.causes, self.exact, self.since)
+        for name, value in zip(("--state", "--handler", "--cause", "--exact", "--since"), values, strict=True):
+            self.only_with_all(name, given=bool(value))
 
     @property
     def single(self) -> str | None:
@@ -85,20 +94,27 @@ class _Targets:
         """Change the tasks. `usual` are the states for --all without --state. Ends the process like `run`."""
         if key is not None and len(self.task_ids) != 1:
             raise click.UsageError("--key is only for one task; a command for several is safe to repeat without it")
-        states = usual if self.state is None else (TaskState(self.state.upper()),)
-        if self.cause is not None and not set(states).intersection(RETRIABLE):
+        # The order is that of `change`, not of the command line; see _NOT_ENDED.
+        states = [state for state in change.states if state.value in self.states] if self.states else usual
+        selection = Selection(self.handlers, self.causes, self.exact, self.since)
+        if self.causes and not set(states).issubset(RETRIABLE):
             raise click.UsageError(
                 "tasks that wait or run have no cause; select them with --handler or --since,"
-                " or give --state NEEDS_REVIEW"
+                " or give only --state NEEDS_REVIEW"
             )
 
         async def work(client: OrbitClient) -> None:
             with undone_by_signal(lambda: say("stopped before any task was changed; it is safe to repeat the command")):
                 if self.everything:
-                    plan = await plan_all(client, change, states, Selection(self.handler, self.cause, self.since))
+                    plan = await plan_all(client, change, states, selection)
                 else:
                     plan = await plan_named(client, change, self.task_ids)
-            if self.everything and self.state is None and not plan.tasks:
+            missed = misses(selection, plan.searched)
+            for one in missed:
+                say(str(one))
+            # After a near miss, the mistake is hardly the state.
+            elsewhere = not any(one.near for one in missed) if missed else not plan.tasks
+            if self.everything and not self.states and elsewhere:
                 say(_other_states(change, usual))
             await carry_out(client, change, plan, Printer(as_json), dry_run=self.dry_run)
 
@@ -106,7 +122,7 @@ class _Targets:
 
 
 def _other_states(change: Change, usual: Sequence[TaskState]) -> str:
-    """Return the hint for a command that has found nothing to change in its usual states."""
+    """Return the hint for a command that has not found what it was asked for in its usual states."""
     searched = f"only tasks in the state {' or '.join(state.value for state in usual)} were searched"
     if others := [f"--state {state.value}" for state in change.states if state not in usual]:
         return f"{searched}; for others, add {' or '.join(others)}"

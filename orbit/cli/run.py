@@ -46,6 +46,13 @@ limit_option: Final = click.option(
 after_option: Final = click.option("--after", default=None, help="Continue a list: the value that it printed.")
 
 
+def once(_: click.Context, __: click.Parameter, values: tuple[Any, ...]) -> Any:
+    """The callback for a selecting option that takes one value. Give it `multiple=True`, or click keeps the last."""
+    if len(values) > 1:
+        raise click.BadParameter("can only be given once")
+    return values[0] if values else None
+
+
 class Failed(Exception):
     """A command failed. The message gives the reason."""
 

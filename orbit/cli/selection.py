@@ -2,28 +2,49 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 import click
 from msgspec import UNSET
 
-from orbit.cli.run import F, Failed
+from orbit.cli.run import F, Failed, once
 from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.causes import readable
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import HTTPError, OrbitClient, TaskPage, TaskState, TaskSummary
+from orbit.sdk import HTTPError, OrbitClient, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.times import Since
 
 RETRIABLE: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED, TaskState.CANCELLED)
 TOO_OLD: Final = "Orbit's node is too old to tell the causes of tasks and which were retried; upgrade it"
 
+_LINE_NUMBER: Final = re.compile(r"(:[0-9]+)+$")
 _OPTIONS: Final = (
-    click.option("--handler", metavar="NAME", help="Only the tasks of this handler."),
-    click.option("--cause", metavar="TEXT", help='Only those with this cause, or with this part before its " at ".'),
+    click.option(
+        "--handler",
+        "handlers",
+        metavar="NAME",
+        multiple=True,
+        help="Only the tasks of this handler; repeat it for several.",
+    ),
+    click.option(
+        "--cause",
+        "causes",
+        metavar="TEXT",
+        multiple=True,
+        callback=lambda _, __, given: tuple(map(readable, given)),  # it may be copied from an older node's page
+        help="Only those with this cause, such as 'KeyError at shop.py:14', 'KeyError at shop.py' or KeyError, or with"
+        " this error code; repeat it for several.",
+    ),
+    click.option("--exact", is_flag=True, help="Compare --cause only with the whole cause."),
     click.option(
         "--since",
         type=Since(),
+        multiple=True,
+        callback=once,
         help="Only those that got their state from this time on (UTC without an offset), or of this age: 12h.",
     ),
 )
@@ -36,25 +57,57 @@ def selection_options(command: F) -> F:
     return command
 
 
+class Kind(NamedTuple):
+    """What --handler and --cause look at, of one task or of a counted group."""
+
+    handler: str
+    cause: str | None = None
+    error_codes: tuple[str, ...] = ()
+
+    @classmethod
+    def of_task(cls, task: TaskSummary) -> Self:
+        """Return the kind of a listed task."""
+        return cls(task.handler, task.cause or None, (task.error_code,) if task.error_code else ())
+
+    @classmethod
+    def of_group(cls, group: TaskCause) -> Self:
+        """Return the kind of the tasks in a group."""
+        return cls(group.handler, group.cause, tuple(group.error_codes or ()))
+
+    def names(self, *, exact: bool) -> tuple[str, ...]:
+        """Return the values of --cause that select it: the class, the class and file, the whole cause, the codes."""
+        if self.cause is None:
+            return ()
+        if exact:
+            return (self.cause,)
+        return (self.cause.partition(" at ")[0], _LINE_NUMBER.sub("", self.cause), self.cause, *self.error_codes)
+
+
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The conditions for a task. None accepts every task."""
+    """The conditions for a task. It needs one of `handlers` and one of `causes`, unless none is given."""
 
-    handler: str | None = None
-    cause: str | None = None
+    handlers: Collection[str] = ()
+    causes: Collection[str] = ()
+    exact: bool = False
     since: datetime | None = None
+
+    def __post_init__(self) -> None:
+        if self.exact and not self.causes:
+            raise click.UsageError("--exact needs --cause")
 
     def has(self, task: TaskSummary) -> bool:
         """Return whether a task meets all conditions. Raises Failed if the node does not tell."""
-        if self.cause is not None:
+        if self.causes:
             require_newer_node(task)
         recent = self.since is None or parse_time(task.updated_at, "updated_at") >= self.since
-        return recent and self.has_group(task.handler, task.cause or None)
+        return recent and self.has_kind(Kind.of_task(task))
 
-    def has_group(self, handler: str, cause: str | None) -> bool:
-        """Return whether tasks with this handler and cause meet the conditions other than the time."""
-        names = () if cause is None else (cause, cause.partition(" at ")[0])
-        return self.handler in (None, handler) and self.cause in (None, *names)
+    def has_kind(self, kind: Kind) -> bool:
+        """Return whether such tasks meet the conditions other than the time."""
+        if self.handlers and kind.handler not in self.handlers:
+            return False
+        return not self.causes or any(name in self.causes for name in kind.names(exact=self.exact))
 
     async def page(self, client: OrbitClient, state: TaskState, after: str | None, limit: int) -> TaskPage:
         """Read a page of the tasks in a state. The caller must still check each with `has`."""

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from orbit.cli.pages import print_list
+from orbit.cli.pages import chained, print_list
 from orbit.cli.run import (
     after_option,
     key_option,
@@ -20,6 +20,7 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
     CreateSubscription,
+    DeliveryPage,
     DeliveryState,
     EventType,
     Limits,
@@ -157,21 +158,27 @@ def set_window(subscription_id: str, size: int, *, as_json: bool) -> None:
 @_subscription_id
 @click.option(
     "--state",
+    "states",
+    multiple=True,
     type=click.Choice([one.value for one in DeliveryState], case_sensitive=False),
-    help="Only deliveries in this state; EXPIRED ones need `orbit sub grant`.",
+    help="Only deliveries in this state; repeat it for several. EXPIRED ones need `orbit sub grant`.",
 )
 @limit_option
 @after_option
 @json_option
-def deliveries(subscription_id: str, state: str | None, limit: int, after: str | None, *, as_json: bool) -> None:
+def deliveries(subscription_id: str, states: tuple[str, ...], limit: int, after: str | None, *, as_json: bool) -> None:
     """List a subscription's deliveries, oldest first.
 
     One that its consumer has released with a delay is LEASED until it is due. Its cause is the consumer's own text.
     """
-    only = None if state is None else DeliveryState(state.upper())
+
+    async def page(client: OrbitClient, state: DeliveryState | None, place: str | None, count: int) -> DeliveryPage:
+        return await client.list_deliveries(subscription_id, state=state, after=place, limit=count)
+
+    chosen: list[DeliveryState | None] = [one for one in DeliveryState if one.value in states]
     print_list(
         Printer(as_json, _DELIVERY_FIRST),
-        lambda client, place, count: client.list_deliveries(subscription_id, state=only, after=place, limit=count),
+        chained(chosen or [None], page),
         lambda page: page.deliveries,
         after=after,
         limit=limit,

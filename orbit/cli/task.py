@@ -11,6 +11,7 @@ from orbit.cli.pages import every
 from orbit.cli.repair import cancel, resolve, retry
 from orbit.cli.run import (
     Failed,
+    once,
     run,
     say,
 )
@@ -47,7 +48,12 @@ for _command in (submit, watch, list_tasks, cancel, resolve, retry):
 
 @task.command()
 @click.argument("task_id", type=IdArgument(), required=False)
-@click.option("--key", default=None, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
+@click.option(
+    "--key",
+    multiple=True,
+    callback=once,
+    help="Instead of TASK_ID: the task with this operation key, or its last retry.",
+)
 @json_option
 @show_result_option
 @click.option("--show-payload", is_flag=True, help="Print the payload too.")

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from itertools import product
 from typing import Final
 
 import click
+from msgspec import UNSET
 
-from orbit.cli.pages import PAGE, print_list
+from orbit.cli.misses import misses
+from orbit.cli.pages import PAGE, chained, print_list
 from orbit.cli.run import Failed, after_option, limit_option, run, say
-from orbit.cli.selection import TOO_OLD, Selection, selection_options, was_retried
+from orbit.cli.selection import TOO_OLD, Kind, Selection, selection_options, was_retried
 from orbit.cli.watch import TASK_FIRST
+from orbit.protocol.http.causes import has_place
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.examples import examples
-from orbit.terminal.lines import members, printable, word
+from orbit.terminal.lines import Members, members, printable, word
 from orbit.terminal.printer import Printer, json_option
 from orbit.terminal.shell import option
 
@@ -35,54 +40,69 @@ _COLUMNS: Final = ("cause", "retried", "handler", "state", "key")
 )
 @click.option(
     "--state",
+    "states",
     type=click.Choice([state.value for state in TaskState], case_sensitive=False),
-    default=None,
-    help="The state of the tasks. Without --key, the default is NEEDS_REVIEW.",
+    multiple=True,
+    help="The state of the tasks; repeat it for several. Without --key, the default is NEEDS_REVIEW.",
 )
-@click.option("--key", default=None, help="Only the task with this operation key and its retries, oldest first.")
+@click.option(
+    "--key",
+    "keys",
+    multiple=True,
+    help="Only the task with this operation key and its retries, oldest first; repeat it for several.",
+)
 @selection_options
 @click.option("--open", "only_open", is_flag=True, help="Leave out the tasks that a retry has replaced.")
-@click.option("--causes", is_flag=True, help="Only count the tasks that failed or need review, by handler and cause.")
+@click.option(
+    "--causes",
+    "count_only",
+    is_flag=True,
+    help="Only count the tasks that failed or need review, by handler and cause.",
+)
 @limit_option
 @after_option
 @json_option
 def list_tasks(
-    state: str | None,
+    states: tuple[str, ...],
     limit: int,
     after: str | None,
     *,
-    key: str | None,
-    handler: str | None,
-    cause: str | None,
+    keys: tuple[str, ...],
+    handlers: tuple[str, ...],
+    causes: tuple[str, ...],
+    exact: bool,
     since: datetime | None,
     only_open: bool,
-    causes: bool,
+    count_only: bool,
     as_json: bool,
 ) -> None:
-    """List the tasks in one state, the longest in it first.
+    """List the tasks of each state, the longest in it first.
 
     `cause` says why a task has not succeeded, and `retried` whether a retry has replaced it. In a terminal, the numbers
     of open tasks by handler and cause follow, each with the command that retries them.
     """
-    only = None if state is None else TaskState(state.upper())
-    listed = only or TaskState.NEEDS_REVIEW
-    selection = Selection(handler, cause, since)
+    chosen = [state for state in TaskState if state.value in states]
+    listed, counted = chosen or [TaskState.NEEDS_REVIEW], chosen or _COUNTED
+    selection = Selection(handlers, causes, exact, since)
     narrowed = only_open or selection != Selection()
-    countable = listed in _COUNTED and (key, since, after) == (None, None, None)
-    out = Printer(as_json, TASK_FIRST, columns=("task_id", *(() if key is None else ("state",)), *_COLUMNS))
-    if causes:
+    countable = set(counted).issubset(_COUNTED) and not keys and (since, after) == (None, None)
+    out = Printer(as_json, TASK_FIRST, columns=("task_id", *(("state",) if keys or chosen[1:] else ()), *_COLUMNS))
+    if count_only:
         if not countable:
             raise click.UsageError("--causes takes no --key, --since or --after, and only NEEDS_REVIEW or FAILED")
-        run(partial(_print_causes, out=out, state=only, selection=selection, only_open=only_open))
+        run(partial(_print_causes, out=out, states=counted, selection=selection, only_open=only_open))
         return
+    searched: set[Kind] = set()
 
     def wanted(task: TaskSummary) -> bool:
+        searched.add(Kind.of_task(task))
         return selection.has(task) and not (only_open and was_retried(task))
 
-    async def page(client: OrbitClient, place: str | None, count: int) -> TaskPage:
-        if key is None:
-            return await selection.page(client, listed, place, count)
-        return await client.find_tasks(key, state=only, after=place, limit=count)
+    if keys:
+        in_states: list[TaskState | None] = [*chosen] or [None]
+        page = chained(list(product(dict.fromkeys(keys), in_states)), _page_of_key)
+    else:
+        page = chained(listed, selection.page)
 
     async def page_with(client: OrbitClient, place: str | None, count: int) -> TaskPage:
         # Few tasks may match, so whole pages are read. One with too many is read again up to the last task that
@@ -91,49 +111,75 @@ def list_tasks(
         ends = [number for number, task in enumerate(whole.tasks, 1) if wanted(task)]
         return whole if len(ends) <= count else await page(client, place, ends[count - 1])
 
+    async def explain(client: OrbitClient, read_all: bool) -> None:
+        for miss in misses(selection, searched) if read_all else ():
+            say(str(miss))
+        if out.for_people and countable:
+            await _say_causes(client, counted, selection)
+
     print_list(
         out,
         page_with if narrowed else page,
         lambda found: filter(wanted, found.tasks),
         after=after,
         limit=limit,
-        nothing=f"there are no {'such ' if narrowed else ''}tasks in the state {listed.value}"
-        if key is None
-        else f"there are no such tasks with the key {key}",
-        then=partial(_say_causes, state=only, selection=selection) if out.for_people and countable else None,
+        nothing=f"there are no such tasks with the key {' or '.join(keys)}"
+        if keys
+        else f"there are no {'such ' if narrowed else ''}tasks in the state {' or '.join(one.value for one in listed)}",
+        then=explain,
     )
 
 
+async def _page_of_key(
+    client: OrbitClient, wanted: tuple[str, TaskState | None], place: str | None, count: int
+) -> TaskPage:
+    key, state = wanted
+    return await client.find_tasks(key, state=state, after=place, limit=count)
+
+
 async def _print_causes(
-    client: OrbitClient, *, out: Printer, state: TaskState | None, selection: Selection, only_open: bool
+    client: OrbitClient, *, out: Printer, states: Collection[TaskState], selection: Selection, only_open: bool
 ) -> None:
     try:
-        groups = [one for one in await _groups(client, state, selection) if one.open or not only_open]
+        counted = await _groups(client, states)
     except HTTPError as error:
         if error.status == 404:
             raise Failed(TOO_OLD) from None
         raise
+    groups = [one for one in counted if selection.has_kind(Kind.of_group(one)) and (one.open or not only_open)]
     for group in groups:
         if out.for_people:  # a table would wrap the command, and it could not be pasted
             write_lines(_in_words(group))
         else:
-            out.members(members(group) | ({"command": word(_repair(group))} if group.open else {}))
+            out.members(_members(group))
     if out.for_people and not groups:
         say("there are no such tasks that failed or need review")
+    for miss in misses(selection, {Kind.of_group(one) for one in counted}):
+        say(str(miss))
+    if selection.causes and not selection.exact and any(one.error_codes is UNSET for one in counted):
+        say("Orbit's node is too old to count by error code; without --causes, --cause also finds error codes")
 
 
-async def _say_causes(client: OrbitClient, *, state: TaskState | None, selection: Selection) -> None:
+async def _say_causes(client: OrbitClient, states: Collection[TaskState], selection: Selection) -> None:
     with suppress(OrbitError):  # the list is complete without the numbers, which an older node does not have
-        if groups := [one for one in await _groups(client, state, selection) if one.open]:
+        counted = await _groups(client, states)
+        if groups := [one for one in counted if one.open and selection.has_kind(Kind.of_group(one))]:
             say("\n".join(["", *map(_in_words, groups)]))
 
 
-async def _groups(client: OrbitClient, state: TaskState | None, selection: Selection) -> list[TaskCause]:
+async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[TaskCause]:
     counted = await client.list_task_causes()
     for capped in counted.incomplete:
-        if state in (None, capped):
+        if capped in states:
             say(f"not all tasks in the state {capped.value} are counted; `orbit task retry --all --dry-run` counts all")
-    return [one for one in counted.causes if state in (None, one.state) and selection.has_group(one.handler, one.cause)]
+    return [one for one in counted.causes if one.state in states]
+
+
+def _members(group: TaskCause) -> Members:
+    given = members(group) | ({"command": word(_repair(group))} if group.open else {})
+    if "error_codes" in given:  # programs rely on the order of a line, and this member is newer than `command`
+        given["error_codes"] = given.pop("error_codes")
+    return given
 
 
 def _in_words(group: TaskCause) -> str:
@@ -144,4 +190,5 @@ def _in_words(group: TaskCause) -> str:
 
 def _repair(group: TaskCause) -> str:
     state = "" if group.state is TaskState.NEEDS_REVIEW else f" --state {group.state.value}"
-    return f"orbit task retry --all{state} {option('--handler', group.handler)} {option('--cause', group.cause)}"
+    cause = option("--cause", group.cause) + ("" if has_place(group.cause) else " --exact")
+    return f"orbit task retry --all{state} {option('--handler', group.handler)} {cause}"

@@ -1,0 +1,70 @@
+"""Say which values of --handler and --cause select no task, and which ones would. No I/O.
+
+A near miss is only suggested, never taken, because a command that changes tasks must not select more than was meant.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from fnmatch import fnmatchcase
+from typing import Final, NamedTuple
+
+from orbit.cli.selection import Kind, Selection
+from orbit.terminal.lines import printable
+from orbit.terminal.shell import option
+
+SUGGESTED: Final = 8
+_WILDCARDS: Final = re.compile(r"[*?%\s]+")
+
+
+class Miss(NamedTuple):
+    """A value that selects no task. It is `near` if `others` resemble it; otherwise they are all that there is."""
+
+    name: str
+    value: str
+    others: Sequence[str]
+    near: bool
+
+    def __str__(self) -> str:
+        text = f"{option(self.name, self.value)} selects no task"
+        shown = " ".join(option(self.name, one) for one in self.others[:SUGGESTED])
+        if more := len(self.others[SUGGESTED:]):
+            shown += f" (and {more} more)"
+        if shown:
+            text += f"; perhaps you mean: {shown}" if self.near else f"; the searched tasks have: {shown}"
+        return printable(text)
+
+
+def misses(selection: Selection, searched: Collection[Kind]) -> list[Miss]:
+    """Return the values that select none of the searched tasks. If there were no tasks, no value is to blame."""
+    if not searched:
+        return []
+    of_handlers = [one for one in searched if one.handler in selection.handlers] or searched
+    handlers = [(one.handler,) for one in searched]
+    causes = [one.names(exact=selection.exact) for one in of_handlers]
+    return [
+        *_misses("--handler", selection.handlers, handlers, {one.handler for one in searched}),
+        *_misses("--cause", selection.causes, causes, {one.cause for one in of_handlers if one.cause}),
+    ]
+
+
+def _misses(name: str, values: Iterable[str], kinds: Collection[Sequence[str]], whole: set[str]) -> Iterable[Miss]:
+    """`kinds` has, for each kind of task, the values that select it. The first that resembles a miss is suggested."""
+    for value in dict.fromkeys(values):
+        if not any(value in names for names in kinds):
+            near = _near(value, kinds)
+            yield Miss(name, value, sorted(near or whole), bool(near))
+
+
+def _near(value: str, kinds: Collection[Sequence[str]]) -> set[str]:
+    """Return the names that a value matches as a pattern, or else those that contain its parts. Case is ignored."""
+    for resembles in (fnmatchcase, _has_parts):
+        first = (next((one for one in names if resembles(one.casefold(), value.casefold())), "") for names in kinds)
+        if near := set(first) - {""}:
+            return near
+    return set()
+
+
+def _has_parts(name: str, value: str) -> bool:
+    return all(part in name for part in _WILDCARDS.split(value))
