@@ -11,6 +11,7 @@ from typing import Final
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import TaskState
 from orbit.server.decide.delivery import Phase
+from orbit.server.records.subscriptions import RECEIVER
 
 ATTEMPTS_MOST: Final = 50
 DELIVERIES_MOST: Final = 50
@@ -133,7 +134,7 @@ CHANGES: Final = Statement(
 
 DELIVERIES_OF_TASK: Final = Statement(
     f"""
-    SELECT d.subscription_id, a.name, e.event_type, {_STATE}, d.attempts, d.attempt_budget, d.updated_at,
+    SELECT d.subscription_id, a.name, {RECEIVER}, e.event_type, {_STATE}, d.attempts, d.attempt_budget, d.updated_at,
         IF(d.phase IS NULL, NULL, d.cause)
     FROM events AS e JOIN subscriptions AS s ON s.queue_id = e.queue_id
         JOIN deliveries AS d ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id
@@ -146,7 +147,8 @@ DELIVERIES_OF_TASK: Final = Statement(
 
 SUBSCRIPTION: Final = Statement(
     f"""
-    SELECT s.queue_id, {_QUEUE}, a.name, s.event_types, s.enabled, s.window_size, s.attempt_budget, s.created_at
+    SELECT s.queue_id, {_QUEUE}, a.name, s.event_types, s.enabled, s.window_size, s.attempt_budget, s.created_at,
+        {RECEIVER}
     FROM subscriptions AS s JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
         JOIN applications AS a ON a.application_id = s.application_id
     WHERE s.subscription_id = %s

@@ -13,6 +13,7 @@ from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.causes import TO_REVIEW
+from orbit.server.records.subscriptions import RECEIVER
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -103,7 +104,7 @@ others. It is exact unless a capability has more than KEYED tasks with a key tha
 
 DELIVERIES: Final = Statement(
     f"""
-    SELECT {_LIMITED} s.subscription_id, s.queue_id, {_QUEUE}, a.name, s.enabled,
+    SELECT {_LIMITED} s.subscription_id, s.queue_id, {_QUEUE}, a.name, {RECEIVER}, s.enabled,
         {_age("first.created_at")}, {_age("first_due.updated_at")}, delayed_.number,
         tried.number + untried.number + due.number, leased.number, expired.number
     FROM subscriptions AS s JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
@@ -120,9 +121,9 @@ DELIVERIES: Final = Statement(
     LIMIT {QUEUES}
     """  # noqa: S608 - made of constants
 )
-"""For each subscription: its id, the id and name of its queue, its application, whether it is enabled, the age of its
-oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the number of its delayed
-deliveries, and that of the others in each of DELIVERY_STATES."""
+"""For each subscription: its id, the id and name of its queue, its application and receiver, whether it is enabled,
+the age of its oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the number of
+its delayed deliveries, and that of the others in each of DELIVERY_STATES."""
 
 OVERDUE: Final = Statement(
     f"""
@@ -164,7 +165,7 @@ class SubscriptionDepth(NamedTuple):
     """What waits for a subscription. `pending_s` is the age of its oldest delivery that no consumer has.
 
     A retry only counts from when it is due, because it was meant to wait until then. Before that, it is in `delayed`
-    and not in `deliveries`.
+    and not in `deliveries`. `receiver` is the name in its binding.
     """
 
     subscription_id: str
@@ -175,6 +176,7 @@ class SubscriptionDepth(NamedTuple):
     pending_s: float
     deliveries: dict[DeliveryState, int]
     delayed: int = 0
+    receiver: str | None = None
 
 
 class Depths(NamedTuple):
@@ -199,6 +201,7 @@ async def read_depths(tx: Transaction) -> Depths:
     if queue_ids := [one.queue_id for one in queues if one.tasks[TaskState.NEEDS_REVIEW]]:
         to_review = {one: int(number) for one, number in await tx.fetch(TO_REVIEW, {"queue_ids": queue_ids})}
         queues = [one._replace(to_review=to_review.get(one.queue_id, 0)) for one in queues]
+    rows = await tx.fetch(DELIVERIES)
     subscriptions = [
         SubscriptionDepth(
             one,
@@ -209,8 +212,9 @@ async def read_depths(tx: Transaction) -> Depths:
             float(max(age or 0, due_s or 0)),
             dict(zip(DELIVERY_STATES, numbers, strict=True)),
             delayed,
+            receiver,
         )
-        for one, queue_id, queue, application, on, age, due_s, delayed, *numbers in await tx.fetch(DELIVERIES)
+        for one, queue_id, queue, application, receiver, on, age, due_s, delayed, *numbers in rows
     ]
     ((overdue_s,),) = await tx.fetch(OVERDUE)
     ((failing, late_s),) = await tx.fetch(SCHEDULES)

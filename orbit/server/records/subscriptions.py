@@ -28,6 +28,8 @@ KEYS: Final = compile_whole(
 )
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id")))
 INSERT: Final = compile_statement(insert(subscriptions))
+RECEIVER: Final = "s.binding->>'$.name'"
+"""The name of the receiver to which the subscription `s` is bound, or NULL."""
 SET_ENABLED, SET_WINDOW, SET_BINDING, SET_EARLIER_NAMES = (
     compile_statement(
         update(subscriptions)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections import Counter
 from dataclasses import dataclass, field
@@ -9,8 +10,10 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.page.charts import Bar, Chart, chart
+from orbit.protocol.http.causes import has_place
 from orbit.protocol.http.tasks import TaskState
 from orbit.server.records import browse, causes, sums
+from orbit.server.records.schedules import CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -36,7 +39,8 @@ class Cause(NamedTuple):
     def command(self) -> str:
         """The command that tells what a retry of the open ones would do."""
         state = [] if self.tasks.state is TaskState.NEEDS_REVIEW else ["--state", self.tasks.state.value]
-        chosen = ["--handler", self.tasks.handler, "--cause", self.tasks.cause, *state]
+        exact = [] if has_place(self.tasks.cause) else ["--exact"]
+        chosen = ["--handler", self.tasks.handler, "--cause", self.tasks.cause, *exact, *state]
         return shlex.join(["orbit", "task", "retry", "--all", *chosen, "--dry-run"])
 
 
@@ -110,7 +114,14 @@ async def read_handlers(tx: Transaction) -> dict[str, Any]:
     shown: dict[tuple[str, str], dict[str, Window]] = {row[1:3]: {one: Window() for one in first} for row in rows}
     for _, queue_id, handler, period_s, *numbers in rows:
         shown[queue_id, handler][windows[period_s]].add(*numbers)
-    return {"until": finished[0], "first": first, "shown": shown, "more": rows[0][0] - len(shown) if rows else 0}
+    ((now,),) = await tx.fetch(CLOCK)
+    return {
+        "until": finished[0],
+        "behind_s": 60 * max(1, math.ceil((now - finished[0]).total_seconds() / 60)),
+        "first": first,
+        "shown": shown,
+        "more": rows[0][0] - len(shown) if rows else 0,
+    }
 
 
 async def read_schedules(tx: Transaction) -> dict[str, Any]:

@@ -103,7 +103,7 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
         count = sum(one.deliveries[DeliveryState.EXPIRED] for one in expired)
         yield Problem(
             title="An event was given up" if count == 1 else f"{count:,} events were given up",
-            advice=f"For {_list([one.application for one in expired])}. All attempts are used up. The reason is"
+            advice=f"For {_list([_name(one) for one in expired])}. All attempts are used up. The reason is"
             " in the log of the consumer. Remove it, then grant new attempts.",
             section="OrbitDeliveriesExpired",
             urgent=True,
@@ -113,11 +113,16 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
     if late:
         yield Problem(
             title=f"Events wait for up to {span(late[0].pending_s)}",
-            advice=f"For {_list([one.application for one in late])}. No consumer takes them. Check that one runs. If"
+            advice=f"For {_list([_name(one) for one in late])}. No consumer takes them. Check that one runs. If"
             " nobody needs the subscription any more, pause it.",
             section="OrbitDeliveriesWait",
             link=f"find?id={late[0].subscription_id}",
         )
+
+
+def _name(subscription: SubscriptionDepth) -> str:
+    receiver, application = subscription.receiver, subscription.application
+    return application if receiver is None else f"{receiver} of {application}"
 
 
 def _wait(queue: QueueDepth) -> float:

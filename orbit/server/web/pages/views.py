@@ -15,6 +15,7 @@ from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events import frames as event_frames
+from orbit.protocol.http.causes import readable
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
@@ -59,6 +60,7 @@ _TASK: Final = (
 )
 _SUBSCRIPTION: Final = (
     *("queue_id", "queue", "application", "event_types", "enabled", "window", "attempt_budget", "created_at"),
+    "receiver",
 )
 
 
@@ -242,6 +244,7 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
             "begin": begin,
             "end": end_of(attempts, task["now"]),
             "decisions": DECISIONS,
+            "readable": readable,
             "deliveries": await tx.fetch(browse.DELIVERIES_OF_TASK, {"id": task_id}),
             "changes": await tx.fetch(browse.CHANGES, {"id": task_id}),
             "documents": await tx.fetch_one(browse.DOCUMENTS, {"id": task_id}) if documents else None,
@@ -258,6 +261,7 @@ async def _subscription(tx: Transaction, subscription_id: str) -> Content:
             "stuck": await tx.fetch(browse.STUCK, {"id": subscription_id}),
             "retries": await tx.fetch(browse.RETRIES, {"id": subscription_id}),
             "failures": await read_failures(tx, subscription_id),
+            "readable": readable,
         },
     )
 
