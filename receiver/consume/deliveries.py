@@ -13,6 +13,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.handler.router import NoRoute
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
     REPAIR_HANDLER,
@@ -85,7 +86,7 @@ class DeliveryHandler:
                         continue
                     for delivery, entry in zip(those, entries, strict=True):
                         self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
-                        if isinstance(decision.error, HandlerFailed):
+                        if isinstance(decision.error, HandlerFailed) and counts_against_handler(decision.error):
                             # A failure is not new if another event was applied meanwhile. Failing events are tried
                             # last, so they fail in a row even if the handler works for all others.
                             new = entry.epoch == 1 and self._tally.last_applied == applied
@@ -160,6 +161,11 @@ class DeliveryHandler:
             assert isinstance(storage, tracing.Span)
             spans.append((span, storage))
         return spans
+
+
+def counts_against_handler(failure: HandlerFailed) -> bool:
+    """Whether a failure says that the handler is broken. A type without a route may just be of a newer release."""
+    return not isinstance(failure.error, NoRoute)
 
 
 def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], begun: float) -> None:

@@ -17,7 +17,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.consume.deliveries import report_stored
+from receiver.consume.deliveries import counts_against_handler, report_stored
 from receiver.inbox.access import if_migrated
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import HandlerFailed
@@ -102,7 +102,7 @@ class EarlyRetry:
                 if isinstance(decision, Acknowledge):
                     report_stored(self._tally, decision, decided, begun)
                     repaired += [causes[one.event.event_id] for one in decided]
-                elif isinstance(decision.error, HandlerFailed):
+                elif isinstance(decision.error, HandlerFailed) and counts_against_handler(decision.error):
                     self._tally.handler_failed(decision.error.cause, new=False)
         for cause in repaired:
             await self._make_due(cause)
