@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.patterns import in_words
@@ -15,6 +15,7 @@ from receiver.setup.binding import unless_older
 from receiver.setup.subscribe import located, subscribe
 
 if TYPE_CHECKING:
+    from orbit.protocol.http.schedules import Schedule, ScheduleSummary
     from receiver.app.definition import App
     from receiver.settings import ConsumeSettings
 
@@ -57,38 +58,56 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
 
 
 async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
-    """Declare the app's schedules, and warn of those that its code no longer has. Safe to cancel and to repeat.
+    """Declare the app's schedules, end those that it switches off, and log each change. Safe to cancel and to repeat.
 
-    No schedule is deleted, because an older or newer version of the app may be running too. Raises OrbitError.
+    A schedule that the code does not mention only gets a warning, because it may belong to a newer version of the app.
+    Raises OrbitError, and InvalidConfiguration.
     """
     wanted = {task.name: task.schedule for task in app.tasks if task.schedule}
+    ended = {task.name for task in app.tasks if task.ends_schedule}
     async with OrbitClient(settings.url, settings.credentials) as client:
+        if not wanted and Permission.SCHEDULES_MANAGE not in await _granted(client, if_unknown=frozenset()):
+            return
+        before = await _schedules(client)
         for name, schedule in wanted.items():
-            try:
-                await client.schedule(**schedule)
-            except InvalidRequest as error:
-                raise InvalidConfiguration(f"the schedule of {name}: {error}") from None
-            except HTTPError as error:
-                if error.code != ErrorCode.INVALID_ARGUMENT:
-                    raise
-                reason = printable(in_words(error.message or ""))
-                raise InvalidConfiguration(f"the schedule of {name}: {reason}") from None
-            _log.info("schedule declared", name=name)
-        if wanted or Permission.SCHEDULES_MANAGE in await _granted(client, if_unknown=frozenset()):
-            await _warn_of_others(client, set(wanted))
+            declared = await _declare(client, schedule)
+            if name not in before:
+                _log.info("schedule created", name=name)
+            elif declared.updated_at != before[name].updated_at:
+                _log.info("schedule changed", name=name)
+        for name, one in before.items():
+            # An app names a schedule as its task. Others were made by hand, or by another program. A paused one is
+            # kept, so that it is still paused if a later release brings it back.
+            if name in wanted or one.handler != name or one.paused:
+                continue
+            if name in ended:
+                await client.delete_schedule(name)
+                _log.info("schedule ended", name=name)
+            else:
+                todo = f"if it is no longer wanted, run: orbit schedule delete {name}"
+                _log.warning("schedule not in the code", name=name, todo=todo)
 
 
-async def _warn_of_others(client: OrbitClient, declared: set[str]) -> None:
+async def _declare(client: OrbitClient, schedule: dict[str, Any]) -> Schedule:
+    try:
+        return await client.schedule(**schedule)
+    except InvalidRequest as error:
+        reason = str(error)
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:
+            raise
+        reason = printable(in_words(error.message or ""))
+    raise InvalidConfiguration(f"the schedule of {schedule['name']}: {reason}")
+
+
+async def _schedules(client: OrbitClient) -> dict[str, ScheduleSummary]:
+    found: dict[str, ScheduleSummary] = {}
     after = None
     while True:
         page = await client.list_schedules(after=after)
-        for one in page.schedules:
-            # An app names a schedule as its task. Others were made by hand, or by another program.
-            if one.name == one.handler and one.name not in declared and not one.paused:
-                todo = f"if it is no longer wanted, run: orbit schedule delete {one.name}"
-                _log.warning("schedule not in the code", name=one.name, todo=todo)
+        found |= {one.name: one for one in page.schedules}
         if not (after := page.next or None):
-            return
+            return found
 
 
 async def _granted(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:

@@ -1,0 +1,55 @@
+"""What the start of a release does to schedules, and what a process does with results of a newer release."""
+
+import httpx
+import pytest
+from structlog.testing import capture_logs
+
+from orbit.sandbox.mysql.ports import free_port
+from orbit.sdk import OrbitClient
+from receiver import App
+from receiver.app.start import declare_schedules
+from receiver.settings import load_consume
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.process import ReceiverProcess, message
+
+
+async def start(variables, **options):
+    """Declare the schedules of a release with one task. Return what that logs."""
+    app = App()
+    app.task("sync", **options)(lambda: None)
+    with capture_logs() as lines:
+        await declare_schedules(app, load_consume(variables))
+    return [line["event"] for line in lines if line["event"].startswith("schedule")]
+
+
+async def test_the_last_start_decides_about_a_schedule_and_logs_each_change(variables):
+    said = [await start(variables, every_s=every_s) for every_s in (600, 600, 900, None, None)]
+    assert said == [["schedule created"], [], ["schedule changed"], ["schedule ended"], []]
+    async with OrbitClient.from_environment(variables) as client:
+        assert (await client.list_schedules()).schedules == []
+
+
+@pytest.mark.parametrize(("handler", "paused"), [("other", False), ("sync", True)])
+async def test_a_schedule_of_another_handler_or_a_paused_one_is_not_ended(variables, handler, paused):
+    async with OrbitClient.from_environment(variables) as client:
+        await client.schedule("sync", handler, None, every_s=600)
+        if paused:
+            await client.pause_schedule("sync")
+        before = await client.get_schedule("sync")
+        await start(variables, cron=None)
+        assert await client.get_schedule("sync") == before
+
+
+async def test_results_of_an_unknown_type_are_kept_and_leave_the_process_ready(variables, shop):
+    address = f"127.0.0.1:{free_port()}"
+    async with (
+        ReceiverProcess("work", "tests.support.receiver.jobs:app", "--http", address, variables=variables) as process,
+        OrbitClient.from_environment(variables) as client,
+        httpx.AsyncClient() as http,
+    ):
+        await process.logged(message("working"))
+        for number in range(3):
+            await (await client.submit("jobs.newer", None, key=str(number))).cancel()
+        await eventually(lambda: shop.sql("SELECT 1 FROM receiver_quarantine"), lambda rows: len(rows) == 3)
+        assert (await http.get(f"http://{address}/readyz")).json()["checks"]["handler"] == "ok"
+    assert await shop.sql("SELECT 1 FROM receiver_inbox") == []
