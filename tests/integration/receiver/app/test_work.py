@@ -85,14 +85,14 @@ async def dying_at(node, faults):
 async def test_the_start_goes_on_after_a_node_has_died(variables, node):
     faults = [
         (b"GET /v1/subscriptions", b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
-        (b"PUT /v1/schedules", b""),  # the client repeats this call itself, without a line in the log
         (b"GET /v1/schedules", b""),
+        (b"PUT /v1/schedules", b""),  # the client repeats this call itself, without a line in the log
     ]
     async with dying_at(node, faults) as url, work(variables | {"ORBIT_URL": url, "JOBS_CRON": "0 3 1 1 *"}) as process:
         await process.logged(message("working"))
     assert not faults
-    waited, declared = "Orbit is not available yet", "schedule declared"
-    steps = [waited, "subscription created", declared, waited, declared]
+    waited, declared = "Orbit is not available yet", "schedule created"
+    steps = [waited, "subscription created", waited, declared]
     assert [line["message"] for line in process.log if line["message"] in steps] == steps
 
 
