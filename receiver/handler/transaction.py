@@ -200,7 +200,8 @@ class CallScope:
         if "session" not in vars(self) or self.dbapi.failure is not None or self.dbapi.ended:
             return False
         session: Any = self.session.sync_session
-        return not session.is_active or bool(session.unflushed())
+        # A listener of `before_commit` must see the changes while they are pending. `prepare` flushes after it.
+        return not session.is_active or (not session.dispatch.before_commit and bool(session.unflushed()))
 
     def flush(self) -> None:
         """Write what the handler has left in its session. Call it in a thread or a greenlet."""
