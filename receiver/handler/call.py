@@ -27,7 +27,7 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
-from orbit.runtime.exceptions import notes_of
+from orbit.runtime.exceptions import notes_of, traceback_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
@@ -219,6 +219,6 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
     if errno is not None:
         reason = reason or outbox_advice(cause) or meaning(errno)
     line = line_of(failure)
-    if line == "an unknown line" or any(part in line for part in _NOT_THEIRS):
+    if traceback_of(members(failure)[0]) is None or any(part in line for part in _NOT_THEIRS):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)
