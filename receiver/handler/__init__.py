@@ -7,7 +7,8 @@ running       runs it on the event loop or in a thread
 current       the call to which the running code belongs
 threads       the thread of a call
 ending        tells SQLAlchemy and Django how the transaction has ended
-watch         notices forgotten awaits, and writes through other connections
+awaits        notices forgotten awaits
+watch         notices writes through other connections
 handed        follows the work that a handler hands to threads and pools
 transaction   what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
 dbapi         the DB-API connection under them: the one place where a handler's SQL leaves for MySQL

@@ -33,6 +33,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler import running
+from receiver.handler.awaits import free_forgotten
 from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
 from receiver.handler.function import Function, unsuitable
@@ -187,7 +188,8 @@ async def _in_own_task(
     call.task = asyncio.create_task(run(), name="receiver-handler", context=call.context)
     try:
         raised = await call.task
-        returned = raised is None
+        if returned := raised is None:
+            free_forgotten(call)
     except asyncio.CancelledError as cancelled:
         raised = cancelled
     finally:

@@ -18,7 +18,6 @@ from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
-from receiver.handler.transaction import SyncTransaction
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -42,7 +41,7 @@ async def run(function: Function, call: CallScope, events: list[Event]) -> None:
         if function.is_async == moved:
             result = await _in_thread(function, call, argument)
         else:
-            result = function.target(SyncTransaction(call) if moved else call.transaction, argument)
+            result = function.target(call.sync_transaction if moved else call.transaction, argument)
         # An async function that returns a coroutine has forgotten its `await`.
         while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
             result = await result
@@ -64,7 +63,7 @@ async def _in_thread(function: Function, call: CallScope, argument: object) -> o
 
     def run() -> Context:
         try:
-            results.append(function.target(SyncTransaction(call), argument))
+            results.append(function.target(call.sync_transaction, argument))
             if not functions.is_awaitable(results[0]):
                 call.flush()
         finally:

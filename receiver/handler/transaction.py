@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -124,6 +126,11 @@ def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
     return transaction._call  # noqa: SLF001 - hidden from users only
 
 
+def young_collections() -> int:
+    """Return how often the garbage collector has moved objects into its oldest generation."""
+    return sum(generation["collections"] for generation in gc.get_stats()[1:])
+
+
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
@@ -152,7 +159,9 @@ class CallScope:
         self.loan: Any = None
         self.moved: set[Function] = set()
         self.misplaced: Function | None = None
+        self.collections = young_collections()
         self.transaction = Transaction(self)
+        self.sync_transaction = SyncTransaction(self)
 
     @cached_property
     def connection(self) -> AsyncConnection:
@@ -171,6 +180,13 @@ class CallScope:
         self.dbapi.guard.unflushed = session.sync_session.unflushed
         Session.begin(session.sync_session)
         return session
+
+    def still_held(self) -> set[int]:
+        """Return the ids of the objects for the handler to which more than this call refers."""
+        members = vars(self)
+        ours = {"transaction": 1, "sync_transaction": 1, "session": 1, "connection": 2 if "session" in members else 1}
+        # `getrefcount` also counts its own argument.
+        return {id(members[one]) for one in ours if one in members and sys.getrefcount(members[one]) - 1 > ours[one]}
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
         result = self._run(statement, parameters)

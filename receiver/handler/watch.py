@@ -6,7 +6,6 @@ The hooks are set once for the process. They do nothing for code that does not b
 from __future__ import annotations
 
 import sys
-import warnings
 from contextlib import suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final
@@ -16,29 +15,25 @@ from sqlalchemy import Engine, event
 
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
+from receiver.handler.awaits import watch_awaits
 from receiver.handler.current import CURRENT
 from receiver.handler.dbapi import Cursor
 from receiver.handler.guard import NotAllowed, writes
 from receiver.handler.handed import HANDED, lines_of, watch_threads
 from receiver.handler.mistakes import Kind, Mistake
-from receiver.handler.transaction import SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
-    from types import CoroutineType
 
     from receiver.handler.function import Function
     from receiver.handler.transaction import CallScope
-
-_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
 
 _OUTSIDE: Final = "a write through another connection would not commit with the event: use the handler's transaction"
 
 
 def watch() -> None:
     """Install the hooks that are not installed yet. Django's hook can only be installed once Django is imported."""
-    _watch_awaits()
+    watch_awaits()
     _watch_sqlalchemy()
     watch_threads()
     if hasattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper"):
@@ -51,29 +46,6 @@ def late_write(call: CallScope, function: Function) -> None:
         line = _line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
         call.report(Mistake(Kind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
-
-
-@cache
-def _watch_awaits() -> None:
-    # Python calls this function when it frees a coroutine that has never run. A filter of warnings could be switched
-    # off by the application, and would not get the coroutine.
-    hooks: Any = warnings
-    warn = hooks._warn_unawaited_coroutine  # noqa: SLF001
-
-    def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
-        arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
-        given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
-        call = given[0] if given else CURRENT.get()
-        harmless = coroutine.__qualname__ in _HARMLESS
-        if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
-            warn(coroutine)
-        elif not call.dbapi.ended:
-            call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
-        elif call.succeeded:
-            code = coroutine.cr_code
-            call.report(Mistake(Kind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
-
-    hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
 
 
 @cache

@@ -1,0 +1,113 @@
+"""Fail the event of a handler that has forgotten an `await`.
+
+The proof is that Python frees a coroutine which has never run, because one that is still reachable may be awaited
+later. Python frees it at once, unless a reference cycle holds it, as the traceback of a caught error often does.
+`free_forgotten` then runs the garbage collector before the COMMIT.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import warnings
+from contextvars import Context
+from functools import cache
+from inspect import CORO_CREATED, getcoroutinestate
+from itertools import chain, compress, repeat, tee
+from operator import is_
+from types import CoroutineType, FrameType, FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any, Final
+
+from receiver.handler.current import CURRENT
+from receiver.handler.guard import NotAllowed
+from receiver.handler.mistakes import Kind, Mistake
+from receiver.handler.transaction import SyncTransaction, Transaction, call_of, young_collections
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from receiver.handler.transaction import CallScope
+
+_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
+"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
+
+_owners: Final[dict[int, CallScope]] = {}
+"""While `free_forgotten` runs the collector, this has the call of each suspect coroutine, by its id."""
+
+
+@cache
+def watch_awaits() -> None:
+    """Replace the function that Python calls when it frees a coroutine that has never run, once per process."""
+    # A filter of warnings could be switched off by the application, and would not get the coroutine.
+    hooks: Any = warnings
+    warn = hooks._warn_unawaited_coroutine  # noqa: SLF001
+
+    def unawaited(coroutine: CoroutineType[Any, Any, Any]) -> None:
+        arguments = () if coroutine.cr_frame is None else coroutine.cr_frame.f_locals.values()
+        given = [call_of(one) for one in arguments if issubclass(type(one), Transaction | SyncTransaction)]
+        call = given[0] if given else _owners.get(id(coroutine), CURRENT.get())
+        harmless = coroutine.__qualname__ in _HARMLESS
+        if call is None or (harmless and not call.misplaced) or (call.dbapi.ended and not given):
+            warn(coroutine)
+        elif not call.dbapi.ended:
+            call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
+        elif call.succeeded:
+            code = coroutine.cr_code
+            call.report(Mistake(Kind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
+
+    hooks._warn_unawaited_coroutine = unawaited  # noqa: SLF001
+
+
+def free_forgotten(call: CallScope) -> None:
+    """Free the coroutines of a call that only garbage refers to. Call this when its function has returned.
+
+    A collection can take long, so it needs a suspect. After a usual handler, none is even looked for.
+    """
+    if call.dbapi.failure is None and (held := call.still_held()) and (suspects := _suspects(call, held)):
+        _owners.update(dict.fromkeys(suspects, call))
+        try:
+            Context().run(gc.collect)  # outside of any call, which would be blamed for the garbage of others
+        finally:
+            for one in suspects:
+                _owners.pop(one, None)
+
+
+def _suspects(call: CallScope, held: set[int]) -> set[int]:
+    """Return the ids of the unstarted coroutines that refer to an object in `held`, or share a frame with one."""
+    generations = (0, 1) if young_collections() == call.collections else (0, 1, 2)
+    unstarted = {
+        id(one): one
+        for one in list(_instances(CoroutineType, generations))
+        if getcoroutinestate(one) == CORO_CREATED and one.__qualname__ not in _HARMLESS
+    }
+    if unstarted:
+        for task in asyncio.all_tasks():
+            unstarted.pop(id(task.get_coro()), None)
+    if not unstarted:
+        return set()
+    found = {key for key, one in unstarted.items() if held & _contents(one)}
+    for frame in list(_instances(FrameType, generations)):
+        if not held.isdisjoint(map(id, gc.get_referents(frame))):  # only a finished frame shows its variables here
+            found |= unstarted.keys() & _contents(frame)
+    return found
+
+
+def _instances(kind: type, generations: Sequence[int]) -> Iterator[Any]:
+    """Iterate over the collector's objects of one class. Pass the result directly to `list`.
+
+    No Python code runs meanwhile, and so no other thread. That could be building a tuple, which fails while anything
+    else refers to the tuple.
+    """
+    objects, same = tee(chain.from_iterable(map(gc.get_objects, generations)))
+    return compress(objects, map(is_, map(type, same), repeat(kind)))
+
+
+def _contents(holder: object) -> set[int]:
+    """Return the ids of the variables of a frame or coroutine, and of their items and attributes."""
+    found: set[int] = set()
+    layer = [holder]
+    for _ in ("variables", "items or __dict__", "attributes"):
+        layer = gc.get_referents(*layer)
+        found.update(map(id, layer))
+        layer = [one for one in layer if not issubclass(type(one), type | FunctionType | ModuleType | FrameType)]
+    return found
