@@ -121,7 +121,7 @@ class Handler:
         function = self._function(events[0])
         assert function is not None
         watch()
-        moved: set[Function] = set()
+        moved: dict[Function, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.strict, call.moved = isinstance(self._target, Router), moved
@@ -130,7 +130,7 @@ class Handler:
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MOVED_MOST:
                 break
             await call.dbapi.undo()
-            moved.add(call.misplaced)
+            moved.update([call.misplaced])
         database = transaction.failure
         if database is not None and database.kind.passes and database.reason != CANCELLED:
             raise database

@@ -1,61 +1,73 @@
 """Run a user's function: an async one on the event loop, and any other in a thread.
 
-That choice can be wrong for a wrapper: `lambda tx, event: gather(...)` needs the loop, and a wrapper that calls
-`asyncio.run` needs a thread. When such a function fails, `run` records it in `call.misplaced`, and `Handler` repeats
-the call with the function in the other place.
+That choice can be wrong for a wrapper, which only shows when it fails. `run` then records the function in
+`call.misplaced`, and `Handler` undoes the call and repeats it with the function in the other place. These are the cases:
+
+- It wraps an async function, but fails before it returns, as `asyncio.run` does on the loop.
+- It has used its blocking transaction and returned an awaitable, which fails: `lambda tx, e: book(tx.session, e)`.
+- It has asked for what only the loop has: `lambda tx, e: gather(...)`.
+
+Other failures are not repeated, because a plain function would block the loop.
 """
 
 from __future__ import annotations
 
-import asyncio
-import re
+import dis
 import traceback
 from contextvars import Context, copy_context
 from types import AsyncGeneratorType, GeneratorType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any
 
-from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
+from receiver.handler.transaction import OnlyAsync
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.function import Function
     from receiver.handler.transaction import CallScope
 
-_NO_LOOP: Final = re.compile(
-    "no (running|current) event loop|awaitable is required|coroutine was expected|'await' expression|can't be awaited"
-    "|has no attribute '(run_sync|sync_session|sync_connection)'"
-)
-"""Matches the errors of async code that was run in a thread, or was given a SyncTransaction.
-
-These errors have no exception class of their own, so only their messages identify them.
-"""
-
 
 async def run(function: Function, call: CallScope, events: list[Event]) -> None:
     """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel."""
-    argument, moved, result = events if function.batch else events[0], function in call.moved, None
+    argument, moved = events if function.batch else events[0], function in call.moved
+    in_thread = moved if function.is_async else not moved
+    returned = may_hold_blocking = False
     try:
-        if function.is_async == moved:
-            result = await _in_thread(function, call, argument)
-        else:
-            result = function.target(call.sync_transaction if moved else call.transaction, argument)
+        result = await _in_thread(function, call, argument) if in_thread else _on_loop(function, call, argument)
+        returned, may_hold_blocking = True, in_thread and call.dbapi.blocking and functions.is_awaitable(result)
         # An async function that returns a coroutine has forgotten its `await`.
         while result is not None and functions.is_awaitable(result) and not functions.was_awaited(result):
             result = await result
-        if isinstance(call.dbapi.failure, MissingGreenlet):
-            raise call.dbapi.failure  # the function has caught it
+        if may_hold_blocking and call.dbapi.failure is not None:
+            raise call.dbapi.failure  # the awaitable has caught it
     except Exception as error:
-        if not moved and (result is None if function.is_async else _lacks_loop(error)):
-            call.misplaced = function
+        if not moved and (may_hold_blocking if returned else function.is_async or _lacks_loop(error)):
+            call.misplaced = function, error if returned else None
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
     if call.must_flush:
         await greenlet_spawn(call.flush)
+
+
+def _on_loop(function: Function, call: CallScope, argument: object) -> object:
+    if function not in call.moved:
+        return function.target(call.transaction, argument)
+    if (earlier := call.moved[function]) is None:
+        return function.target(call.sync_transaction, argument)
+    # It has returned in its thread. If it goes wrong here, it really blocks, and the earlier failure is the true one.
+    try:
+        result = function.target(call.sync_transaction, argument)
+    except Exception:  # noqa: BLE001
+        result = None
+    if functions.is_awaitable(result):
+        if call.dbapi.failure is None:
+            return result
+        functions.close(result)
+    raise earlier
 
 
 async def _in_thread(function: Function, call: CallScope, argument: object) -> object:
@@ -76,8 +88,14 @@ async def _in_thread(function: Function, call: CallScope, argument: object) -> o
 
 
 def _lacks_loop(error: Exception) -> bool:
-    if type(error) not in {RuntimeError, TypeError, AttributeError}:
-        return isinstance(error, MissingGreenlet)
-    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-    # If `gather` gets the rows of a blocking `fetch`, its error only says "unhashable", so the frame is checked too.
-    return _NO_LOOP.search(str(error)) is not None or frame.f_code is asyncio.gather.__code__
+    """Whether a function has failed in its thread for want of the event loop. The error's origin tells that."""
+    if type(error) not in {RuntimeError, TypeError}:
+        return type(error) is OnlyAsync
+    origin: Any = error.__traceback__
+    while origin.tb_next is not None:
+        origin = origin.tb_next
+    frame = origin.tb_frame
+    if frame.f_globals.get("__package__") == "asyncio":
+        return True
+    # `get_running_loop` is written in C, and has no frame. Hardly any other RuntimeError comes without a `raise`.
+    return type(error) is RuntimeError and dis.opname[frame.f_code.co_code[origin.tb_lasti]] != "RAISE_VARARGS"

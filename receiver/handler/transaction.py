@@ -138,8 +138,9 @@ class CallScope:
     run when the handler has ended, and can fail the event. Those in `at_outcome` run in a copy of `context` when the
     transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
 
-    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse.
-    `moved` has such functions from earlier tries of this call; see `running`. Only `receiver.django` uses `loan`.
+    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse,
+    with the error of the awaitable that it has returned, if any. `moved` has these from earlier tries of this call; see
+    `running`. Only `receiver.django` uses `loan`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -157,8 +158,8 @@ class CallScope:
         self.context = copy_context()
         self.thread = HandlerThread()
         self.loan: Any = None
-        self.moved: set[Function] = set()
-        self.misplaced: Function | None = None
+        self.moved: dict[Function, Exception | None] = {}
+        self.misplaced: tuple[Function, Exception | None] | None = None
         self.collections = young_collections()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
@@ -325,8 +326,28 @@ class _Dialect(MySQLDialect_aiomysql):
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
+class OnlyAsync(AttributeError):
+    """A blocking session or connection was asked for a member that only the async one has."""
+
+
+def _only_async(name: str) -> property:
+    def refuse(self: _NeverEnds) -> NoReturn:
+        error = OnlyAsync(f"only the session or connection of an async handler has {name}")
+        if self.dbapi.blocking and self.dbapi.on_loop:  # an async function was given this object, and may catch this
+            self.dbapi.fail(error)
+        raise error
+
+    return property(refuse)
+
+
 class _NeverEnds:
     dbapi: GuardedConnection
+
+    run_sync = _only_async("run_sync")
+    stream = _only_async("stream")
+    stream_scalars = _only_async("stream_scalars")
+    sync_connection = _only_async("sync_connection")
+    sync_session = _only_async("sync_session")
 
     def commit(self) -> NoReturn:
         self.dbapi.refuse(f"commit() is refused, because {ENDS}")

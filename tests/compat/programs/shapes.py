@@ -44,6 +44,27 @@ async def in_savepoint(session, event):
         await session.execute(row(event))
 
 
+async def streams(session, event):
+    async for _ in await session.stream(text("SELECT 1")):
+        await session.execute(row(event))
+
+
+async def streams_and_swallows(session, event):
+    with suppress(Exception):
+        await streams(session, event)
+
+
+async def raises_its_own(session, event):
+    try:
+        await session.execute(row(event))
+    except Exception:  # noqa: BLE001
+        raise LookupError from None
+
+
+async def awaits_it(awaitable):
+    await awaitable
+
+
 def with_sync_session(session, event):
     session.execute(row(event))
 
@@ -129,6 +150,14 @@ SHAPES = {
     "the session for async": lambda tx, event: with_session(tx.session, event),
     "the session for async that catches": lambda tx, event: swallows(tx.session, event),
     "the session for a savepoint": lambda tx, event: in_savepoint(tx.session, event),
+    "the session for stream": lambda tx, event: streams(tx.session, event),
+    "the connection for stream": lambda tx, event: streams(tx.connection, event),
+    "the session for stream that catches": lambda tx, event: streams_and_swallows(tx.session, event),
+    "the session for async with its own error": lambda tx, event: raises_its_own(tx.session, event),
+    "the session for a thread": lambda tx, event: asyncio.to_thread(with_sync_session, tx.session, event),
+    "execute for async": lambda tx, event: awaits_it(tx.execute(row(event))),
+    "a task of the running loop": lambda tx, event: asyncio.get_running_loop().create_task(awaits(tx, event)),
+    "a task of the thread's loop": lambda tx, event: asyncio.get_event_loop().create_task(awaits(tx, event)),
     "gather of async": lambda tx, event: asyncio.gather(awaits(tx, event), asyncio.sleep(0)),
     "gather of execute": lambda tx, event: asyncio.gather(tx.execute(row(event)), tx.execute("DO 1")),
     "gather of fetch": lambda tx, event: asyncio.gather(tx.fetch("SELECT 1"), tx.execute(row(event))),
