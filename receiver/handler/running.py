@@ -1,7 +1,7 @@
 """Run a user's function: an async one on the event loop, and any other in a thread.
 
 That choice can be wrong for a wrapper, which only shows when it fails. `run` then records the function in
-`call.misplaced`, and `Handler` undoes the call and repeats it with the function in the other place. These are the cases:
+`call.misplaced`, and `Handler` undoes the call and repeats it with the function in the other place. The cases are:
 
 - It wraps an async function, but fails before it returns, as `asyncio.run` does on the loop.
 - It has used its blocking transaction and returned an awaitable, which fails: `lambda tx, e: book(tx.session, e)`.
