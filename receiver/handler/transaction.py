@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -124,6 +126,11 @@ def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
     return transaction._call  # noqa: SLF001 - hidden from users only
 
 
+def young_collections() -> int:
+    """Return how often the garbage collector has moved objects into its oldest generation."""
+    return sum(generation["collections"] for generation in gc.get_stats()[1:])
+
+
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
@@ -131,8 +138,9 @@ class CallScope:
     run when the handler has ended, and can fail the event. Those in `at_outcome` run in a copy of `context` when the
     transaction has ended. Each is paired with a flag: true for the call's thread, false for the event loop.
 
-    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse.
-    `moved` has such functions from earlier tries of this call; see `running`. Only `receiver.django` uses `loan`.
+    `misplaced` is a function that may have failed because it needs the event loop instead of a thread, or the reverse,
+    with the error of the awaitable that it has returned, if any. `moved` has these from earlier tries of this call; see
+    `running`. Only `receiver.django` uses `loan`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -150,9 +158,11 @@ class CallScope:
         self.context = copy_context()
         self.thread = HandlerThread()
         self.loan: Any = None
-        self.moved: set[Function] = set()
-        self.misplaced: Function | None = None
+        self.moved: dict[Function, Exception | None] = {}
+        self.misplaced: tuple[Function, Exception | None] | None = None
+        self.collections = young_collections()
         self.transaction = Transaction(self)
+        self.sync_transaction = SyncTransaction(self)
 
     @cached_property
     def connection(self) -> AsyncConnection:
@@ -171,6 +181,13 @@ class CallScope:
         self.dbapi.guard.unflushed = session.sync_session.unflushed
         Session.begin(session.sync_session)
         return session
+
+    def still_held(self) -> set[int]:
+        """Return the ids of the objects for the handler to which more than this call refers."""
+        members = vars(self)
+        ours = {"transaction": 1, "sync_transaction": 1, "session": 1, "connection": 2 if "session" in members else 1}
+        # `getrefcount` also counts its own argument.
+        return {id(members[one]) for one in ours if one in members and sys.getrefcount(members[one]) - 1 > ours[one]}
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
         result = self._run(statement, parameters)
@@ -200,7 +217,8 @@ class CallScope:
         if "session" not in vars(self) or self.dbapi.failure is not None or self.dbapi.ended:
             return False
         session: Any = self.session.sync_session
-        return not session.is_active or bool(session.unflushed())
+        # A listener of `before_commit` must see the changes while they are pending. `prepare` flushes after it.
+        return not session.is_active or (not session.dispatch.before_commit and bool(session.unflushed()))
 
     def flush(self) -> None:
         """Write what the handler has left in its session. Call it in a thread or a greenlet."""
@@ -308,8 +326,28 @@ class _Dialect(MySQLDialect_aiomysql):
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
+class OnlyAsync(AttributeError):
+    """A blocking session or connection was asked for a member that only the async one has."""
+
+
+def _only_async(name: str) -> property:
+    def refuse(self: _NeverEnds) -> NoReturn:
+        error = OnlyAsync(f"only the session or connection of an async handler has {name}")
+        if self.dbapi.blocking and self.dbapi.on_loop:  # an async function was given this object, and may catch this
+            self.dbapi.fail(error)
+        raise error
+
+    return property(refuse)
+
+
 class _NeverEnds:
     dbapi: GuardedConnection
+
+    run_sync = _only_async("run_sync")
+    stream = _only_async("stream")
+    stream_scalars = _only_async("stream_scalars")
+    sync_connection = _only_async("sync_connection")
+    sync_session = _only_async("sync_session")
 
     def commit(self) -> NoReturn:
         self.dbapi.refuse(f"commit() is refused, because {ENDS}")
