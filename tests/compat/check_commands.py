@@ -3,7 +3,9 @@
 import json
 import re
 
-from tests.compat.releases import NEWEST, TODAY, changed_copy
+import pytest
+
+from tests.compat.releases import NEWEST, TODAY, changed_copy, for_programs, since
 
 # The order of these commands' lines depends on ids and times.
 UNORDERED = ("list", "deliveries", "expired", "tail", "verify")
@@ -82,8 +84,9 @@ def test_probes_and_payloads_are_still_accepted(release, observe):
     assert refused(observe(release, "commands.py"), observe(TODAY, "commands.py")) == set()
 
 
-def test_a_running_receivers_handler_stores_the_same(tree_of, observe):
-    for tree in (tree_of("a9db0ec"), tree_of(NEWEST), TODAY):
+@pytest.mark.parametrize("name", for_programs(since("a9db0ec")))
+def test_a_running_receivers_handler_stores_the_same(name, tree_of, observe):
+    for tree in (tree_of(name), TODAY):
         rows = observe(tree, "commands.py")["rows"]
         assert rows == ["CANCELLED", "FAILED BROKEN", "FAILED BROKEN", 'SUCCEEDED {"total":1.50}'], tree
 
@@ -95,6 +98,7 @@ def test_every_released_command_succeeds_in_a_step(release, observe):
     assert commands - WITHOUT_STEPS == {step["command"] for step in seen["steps"].values() if step["code"] == 0}
 
 
+@pytest.mark.long
 def test_what_52492b9_refused_is_found(tree_of, observe):
     found = refused(*(observe(tree_of(name), "commands.py") for name in ("a9db0ec", "52492b9")))
     assert found >= {
@@ -104,6 +108,7 @@ def test_what_52492b9_refused_is_found(tree_of, observe):
     }
 
 
+@pytest.mark.long
 def test_a_moved_field_and_a_changed_exit_code_are_found(tree_of, observe, tmp_path):
     changed = changed_copy(
         tmp_path,

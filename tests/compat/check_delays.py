@@ -5,11 +5,10 @@ import json
 
 import pytest
 
-from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sdk import OrbitClient
 from receiver.restore.deliveries import discarded_in_orbit
-from tests.compat.databases import query
-from tests.compat.releases import PROGRAMS, RELEASES, TODAY
+from tests.compat.databases import new_database, query
+from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
 
 LAST_WITHOUT_DELAYS = "52492b9"
 WITHOUT_DELAYS = [name for name, one in RELEASES.items() if one.platform <= RELEASES[LAST_WITHOUT_DELAYS].platform]
@@ -17,7 +16,7 @@ WITHOUT_DELAYS = [name for name, one in RELEASES.items() if one.platform <= RELE
 
 @pytest.fixture
 def platform(mysql):
-    return mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES)
+    return new_database(mysql)
 
 
 def install(tree, platform, folder):
@@ -34,6 +33,7 @@ def consume(node, environ, *subscription):
         return json.loads(TODAY.run(running, PROGRAMS / "delay.py", *subscription))
 
 
+@pytest.mark.long
 def test_after_a_rollback_the_old_node_delivers_what_was_delayed(platform, tmp_path, tree_of):
     environ = install(TODAY, platform, tmp_path)
     delayed = consume(TODAY, environ)
@@ -44,7 +44,7 @@ def test_after_a_rollback_the_old_node_delivers_what_was_delayed(platform, tmp_p
     assert query(platform, "SELECT state, spent, phase FROM deliveries") == (("ACKED", 0, None),) * 2
 
 
-@pytest.mark.parametrize("release", WITHOUT_DELAYS, indirect=True)
+@pytest.mark.parametrize("release", for_programs(WITHOUT_DELAYS), indirect=True)
 def test_a_released_node_gets_the_release_without_its_delay(release, platform, tmp_path):
     done = consume(release, install(release, platform, tmp_path))
 
@@ -55,11 +55,14 @@ def test_a_released_node_gets_the_release_without_its_delay(release, platform, t
     assert unstarted in {("PENDING", 0), ("LEASED", 1), ("ACKED", 1)}
 
 
-@pytest.mark.parametrize("release", [name for name in RELEASES if name not in WITHOUT_DELAYS], indirect=True)
+@pytest.mark.parametrize(
+    "release", for_programs(name for name in RELEASES if name not in WITHOUT_DELAYS), indirect=True
+)
 def test_a_released_node_that_knows_delays_keeps_them(release, platform, tmp_path):
     assert consume(release, install(release, platform, tmp_path))["failures"] == [2]
 
 
+@pytest.mark.long
 def test_discards_are_found_on_a_node_that_cannot_list_by_id(platform, tmp_path, tree_of):
     release = tree_of("88e6cd44")
     environ = install(release, platform, tmp_path)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.compat.releases import NEWEST, RELEASES, TODAY, changed_copy
+from tests.compat.releases import NEWEST, TODAY, changed_copy, for_programs, since
 
-WITH_HANDLERS = [name for name in RELEASES if name != "a225e8d"]
+WITH_HANDLERS = since("a9db0ec")
 
 # Here 52492b9 differs from a9db0ec, and holds. The changelog names each kind. These handlers are still
 # compared with 52492b9, so nothing can be added here for a change of the working tree.
@@ -34,7 +34,7 @@ def differences(before, after):
     }
 
 
-@pytest.mark.parametrize("name", WITH_HANDLERS)
+@pytest.mark.parametrize("name", for_programs(WITH_HANDLERS))
 def test_handlers_store_and_read_the_same(name, tree_of, observe):
     found = differences(observe(tree_of(name), "handlers.py"), observe(TODAY, "handlers.py"))
     excused = CONTRADICTED.get(name, set())
@@ -42,7 +42,7 @@ def test_handlers_store_and_read_the_same(name, tree_of, observe):
     assert excused <= differences(observe(tree_of(name), "handlers.py"), observe(tree_of(NEWEST), "handlers.py")).keys()
 
 
-@pytest.mark.parametrize("name", WITH_HANDLERS)
+@pytest.mark.parametrize("name", for_programs(WITH_HANDLERS))
 def test_a_shape_of_handler_that_stored_its_row_still_does(name, tree_of, observe):
     before, today = (observe(tree, "handlers.py", "shapes") for tree in (tree_of(name), TODAY))
     stored = {shape: rows for shape, rows in before.items() if rows}
@@ -50,6 +50,7 @@ def test_a_shape_of_handler_that_stored_its_row_still_does(name, tree_of, observ
     assert {shape: today[shape] for shape in stored} == stored
 
 
+@pytest.mark.long
 def test_every_handler_is_compared_with_a_release(tree_of, observe):
     outcomes = [observe(tree_of(name), "handlers.py") for name in WITH_HANDLERS]
     today = observe(TODAY, "handlers.py")
@@ -59,6 +60,7 @@ def test_every_handler_is_compared_with_a_release(tree_of, observe):
     assert [today[name] for name in never] == [{"committed": False, "rows": [], "seen": []}] * len(never)
 
 
+@pytest.mark.long
 def test_a_value_that_is_stored_differently_is_found(tree_of, observe, tmp_path):
     changed = changed_copy(tmp_path, ("receiver/handler/values.py", "value.astimezone(UTC)", "value"))
     found = differences(observe(tree_of(NEWEST), "handlers.py"), observe(changed, "handlers.py"))
@@ -68,6 +70,7 @@ def test_a_value_that_is_stored_differently_is_found(tree_of, observe, tmp_path)
     )
 
 
+@pytest.mark.long
 def test_the_lost_errno_of_52492b9_is_found(tree_of, observe):
     found = differences(*(observe(tree_of(name), "handlers.py") for name in ("a9db0ec", "52492b9")))
     assert found["errno of a duplicate, as Exception", "seen"] == """["(1062, 'data', '')"] became []"""

@@ -18,6 +18,7 @@ PUBLIC = (
     "orbit.sandbox.pytest_plugin",
     "receiver",
     "receiver.outbox",
+    "receiver.django",
     "receiver.django.outbox",
     "receiver.testing",
     *(f"orbit.protocol.{name}" for name in ALIASES),
@@ -98,11 +99,13 @@ def reduced(tmp_path_factory):
     return tree
 
 
+@pytest.mark.long
 def test_a_removed_name_and_a_removed_flag_are_found(release, reduced):
     assert any("Welcome" in one and "removed" in one for one in broken_names(release, reduced))
     assert "orbit-admin bootstrap --output was removed" in broken_inputs(release, reduced)
 
 
+@pytest.mark.long
 def test_a_shallow_clone_is_told_what_to_do(tmp_path):
     subprocess.run(["git", "clone", "--quiet", "--bare", "--depth=1", TODAY.root.as_uri(), tmp_path], check=True)
     with pytest.raises(LookupError, match="git fetch --unshallow"):

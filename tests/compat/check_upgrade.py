@@ -9,10 +9,9 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from orbit.sandbox import PLATFORM_PRIVILEGES
 from receiver.setup.migrate import STEPS
-from tests.compat.databases import broken_columns, columns, query, rows
-from tests.compat.releases import PROGRAMS, RELEASES, TODAY
+from tests.compat.databases import broken_columns, columns, new_database, query, rows
+from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
 
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
@@ -33,6 +32,8 @@ BROKEN_BY_RELEASED_MIGRATIONS = {"a225e8d": {("worker_receipts", "instance_id")}
 # The arguments of each run of an example.
 RUNS = {"producer.py": [("order-1", " hello ")], "outbox.py": [("create",), ("order", "1"), ("forward",)]}
 
+only_programs = pytest.mark.parametrize("release", for_programs(RELEASES), indirect=True)
+
 
 def routes(environ):
     paths = httpx.get(f"{environ['ORBIT_URL']}/openapi.json", timeout=30).json()["paths"]
@@ -51,12 +52,16 @@ def examples(source, sdk, environ, names):
                 sdk.run(environ, source.root / "examples" / name, *arguments)
 
 
+@pytest.fixture(scope="module", params=list(RELEASES))
+def release(request, tree_of):
+    """No release is left to the long run, because this is about their data."""
+    return tree_of(request.param)
+
+
 @pytest.fixture(scope="module")
 def site(release, mysql, tmp_path_factory):
     """An installation of the release, with what it had before and after today's migrations."""
-    platform, inbox, spare = (
-        mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES) for _ in range(3)
-    )
+    platform, inbox, spare = (new_database(mysql) for _ in range(3))
     credentials = tmp_path_factory.mktemp("site") / "credentials.json"
     environ = {
         "ORBIT_MYSQL_DSN": platform.render(),
@@ -232,11 +237,13 @@ def test_todays_sdk_and_receiver_on_the_released_node(site):
     assert "inbox_duplicate=true applied_events=1" in site.early_receiver
 
 
+@only_programs
 def test_released_sdk_and_receiver_on_todays_node(release, site):
     assert "state=SUCCEEDED attempts=2" in release.run(site.environ, "examples/retry.py")
     assert "inbox_duplicate=true applied_events=1" in release.run(site.environ, "receiver", "demo")
 
 
+@only_programs
 def test_released_examples_on_todays_sdk(release, site):
     examples(release, TODAY, site.environ, {one.name for one in release.root.glob("examples/*.py")} - {"worker.py"})
 

@@ -3,8 +3,8 @@ import json
 
 import pytest
 
-from orbit.sandbox import PLATFORM_PRIVILEGES
-from tests.compat.releases import PROGRAMS, RELEASES, extract
+from tests.compat.databases import new_database
+from tests.compat.releases import PROGRAMS, RELEASES, extract, for_programs
 
 
 @pytest.fixture(scope="session")
@@ -21,7 +21,7 @@ def tree_of(tmp_path_factory):
     return tree_of
 
 
-@pytest.fixture(scope="module", params=list(RELEASES))
+@pytest.fixture(scope="module", params=for_programs(RELEASES))
 def release(request, tree_of):
     return tree_of(request.param)
 
@@ -32,10 +32,7 @@ def observe(mysql):
 
     @functools.cache
     def observe(tree, program, *arguments):
-        environ = {
-            name: mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES).render()
-            for name in ("ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN")
-        }
+        environ = {name: new_database(mysql).render() for name in ("ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN")}
         return json.loads(tree.run(environ, PROGRAMS / program, *arguments))
 
     return observe

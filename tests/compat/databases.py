@@ -5,6 +5,12 @@ from urllib.parse import unquote, urlsplit
 
 import pymysql
 
+from orbit.sandbox import PLATFORM_PRIVILEGES
+
+
+def new_database(mysql):
+    return mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES)
+
 
 def query(dsn, sql):
     url = urlsplit(dsn.render())

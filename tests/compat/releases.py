@@ -1,13 +1,19 @@
 """The releases that the working tree must stay compatible with, and how to run the code of each."""
 
+import atexit
+import functools
 import os
 import shutil
+import socket
 import subprocess
 import sys
-import tomllib
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
+
+from tests.compat.forked import Forked
 
 
 @dataclass(frozen=True)
@@ -25,10 +31,23 @@ RELEASES = {
     "a9db0ec": Stores(platform="0027", receiver=2, window=64),
     "52492b9": Stores(platform="0036", receiver=3, window=1000),
     "88e6cd44": Stores(platform="0041", receiver=4, window=1000),
+    "5107209d": Stores(platform="0043", receiver=5, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
+FIRST_WITH_APP = "5107209d"
 
+SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"
+
+
+def since(first):
+    names = list(RELEASES)
+    return names[names.index(first) :]
+
+
+def for_programs(names):
+    """Return parameters for a check of these releases' programs. `make compat-quick` only runs those of the newest."""
+    return [pytest.param(name, marks=() if name == NEWEST else pytest.mark.long) for name in names]
 
 
 @dataclass(frozen=True)
@@ -36,26 +55,27 @@ class Tree:
     """One version of the source. Its processes import it instead of the installed one."""
 
     root: Path
+    python: Path = Path(sys.executable)
 
     @contextmanager
-    def start(self, environ, program, *arguments):
-        """Start a console script or a Python file, and end it with the context."""
-        scripts = tomllib.loads((self.root / "pyproject.toml").read_text())["project"]["scripts"]
-        command = [program]
-        if program in scripts:
-            command = ["-c", "from {} import {} as main; main()".format(*scripts[program].split(":"))]
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "RECEIVER_"))}
-        # Without bytecode, every process would compile the release again.
-        inherited.pop("PYTHONDONTWRITEBYTECODE", None)
-        path = os.pathsep.join(filter(None, [str(self.root), environ.get("PYTHONPATH")]))
-        with subprocess.Popen(
-            [sys.executable, *command, *arguments],
-            cwd=self.root,
-            env=inherited | environ | {"PYTHONPATH": path},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        ) as process:
+    def start(self, environ, program, *arguments, folder=None):
+        """Start a console script or a Python file, and end it with the context.
+
+        A user's program gets a new interpreter, so that it has only what it imports itself. Scripts are forked.
+        """
+        variables = self._variables(environ)
+        if program in SCRIPTS:
+            process = Forked(self._forks, [program, *arguments], variables)
+        else:
+            process = subprocess.Popen(
+                [self.python, program, *arguments],
+                cwd=folder or self.root,
+                env=variables,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+        with process:
             try:
                 yield process
             finally:
@@ -65,8 +85,8 @@ class Tree:
                 finally:
                     process.kill()
 
-    def run(self, environ, *command):
-        with self.start(environ, *command) as process:
+    def run(self, environ, *command, folder=None):
+        with self.start(environ, *command, folder=folder) as process:
             output, _ = process.communicate(timeout=240)
         assert process.returncode == 0, f"{command} of {self.root.name} failed: {output}"
         return output
@@ -74,13 +94,28 @@ class Tree:
     @contextmanager
     def node(self, environ):
         """Run a node, and yield the environment of its clients."""
-        with self.start(environ, PROGRAMS / "node.py") as process:
-            url = process.stdout.readline().strip()
-            assert url, f"the node of {self.root.name} did not start"
-            try:
-                yield environ | {"ORBIT_URL": url}
-            finally:
-                process.communicate(timeout=60)
+        with self.start(environ, "orbit", "serve", "--listen", "127.0.0.1:0") as process:
+            name, _, url = process.stdout.readline().strip().partition("=")
+            assert name == "orbit_listening", f"the node of {self.root.name} did not start"
+            yield environ | {"ORBIT_URL": url}
+
+    def _variables(self, environ):
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "RECEIVER_"))}
+        # Without bytecode, every process would compile the release again.
+        inherited.pop("PYTHONDONTWRITEBYTECODE", None)
+        path = os.pathsep.join(filter(None, [str(self.root), environ.get("PYTHONPATH")]))
+        return inherited | environ | {"PYTHONPATH": path}
+
+    @functools.cached_property
+    def _forks(self):
+        """The socket of a process that forks this version's commands. That process ends when the socket is closed."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            command = [self.python, PROGRAMS / "forks.py"]
+            server = subprocess.Popen(command, cwd=self.root, env=self._variables({}), stdin=theirs)
+        atexit.register(server.wait)
+        atexit.register(ours.close)
+        return ours
 
 
 TODAY = Tree(Path(__file__).parents[2])

@@ -293,6 +293,14 @@ def worker(sh):
         running = sh.start("orbit worker shop:runner")
         sh("orbit task submit echo --payload 1 --wait")
         running.stop()
+    if "receiver work" in sh.commands:
+        sh("receiver work shop:runner # not an App", RECEIVER_HANDLER=None)
+        running = sh.start("receiver work shop:app --concurrency 1", RECEIVER_HANDLER=None)
+        sh("orbit task submit double --payload 1 --wait --show-result")
+        sh.values["crashed"] = sh("orbit task submit double --payload null --wait")["task_id"]
+        running.stop()
+        sh("orbit task show $crashed")
+        sh("orbit task list --cause TypeError")
     if hasattr(sdk.OrbitClient, "submit"):
         payloads = ({True: 3}, {False: 3}, {None: 3}, {1: 3}, {1.5: 3})
         accepted.extend(f"the payload {one}" for one in payloads if sh.program(submit, one).wait().code == 0)

@@ -1,5 +1,6 @@
 """A user's worker and handlers."""
 
+import receiver
 from orbit.sdk import WorkerRunner
 
 runner = WorkerRunner()
@@ -8,6 +9,12 @@ runner = WorkerRunner()
 @runner.handler("echo", version="v1", payload_version="v1")
 async def echo(payload):
     return payload
+
+
+if hasattr(receiver, "App"):
+    app = receiver.App()
+    app.task("double")(lambda number: 2 * number)
+    app.ignore("*")
 
 
 async def on_result(transaction, event):
