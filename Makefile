@@ -63,10 +63,35 @@ test: $(installed) ## Run the tests on a real MySQL, four files at a time
 test-long: $(installed) ## Run the tests that take too long for `make test`
 	@pytest $(parallel) -m long
 
-# The files are not named test_*.py, so that `make test` needs no git history.
+.PHONY: test-all
+test-all: export CI = true
+test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
+	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
+	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
+	@for target in lint test test-long test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
+	  $(MAKE) $$target || exit; \
+	done
+
+# These files are not named test_*.py, so that `make test` needs neither the git history nor further environments.
+compat := tests/compat/check_*.py
+plugins := tests/integration/receiver/plugins/check_plugins.py
+checks := pytest --numprocesses 3 --dist loadfile --no-loadscope-reorder --timeout 600
+
 .PHONY: compat
-compat: $(installed) ## Check that the programs and databases of each release work with this tree
-	@pytest --numprocesses 3 --dist loadfile --timeout 600 tests/compat/check_*.py
+compat: $(installed) .cache/django-newest/.installed ## Check that the programs and the data of each release work with this tree
+	@$(checks) $(compat)
+
+# One run, so that both share their MySQL servers and keep all cores busy. The slow files come first.
+.PHONY: test-quick-checks
+test-quick-checks: prepare ## Check the newest release's programs, the data of all releases, and Django's plugins
+	@$(checks) -m 'not long' $(plugins) tests/compat/check_upgrade.py $(compat)
+
+.PHONY: prepare
+prepare: .cache/django-newest/.installed .cache/plugins/.installed mysql
+
+.PHONY: mysql
+mysql: $(installed)
+	@python -c 'from orbit.sandbox import mysql_server; mysql_server().close()'
 
 # Applications choose their versions. A second environment has the lowest ones that pyproject.toml allows, and takes the
 # tools of the tests from the first. PYTHONPATH would not reach the processes that tests start.
@@ -88,37 +113,41 @@ test-lowest: $(lowest)/.installed ## Test with the lowest version of every depen
 	@$(pip_lowest) --dry-run --ignore-installed '.[sandbox,tracing]' 'Django==4.2.*' 'fastapi==0.115.*' celery 'supabase>=2.34'
 	@PATH="$(CURDIR)/$(lowest)/bin:$$PATH" $(lowest)/bin/python -m pytest $(parallel) -p tests.support.lowest @tests/support/lowest.txt
 
-# The site of test_django.py in two more environments. The newest Django needs a newer Python than this project does, so
-# without one, a conda client gets it. mysqlclient is built, which needs pkg-config and libmariadb-dev.
+# Two more environments, for the oldest and the newest Django. The newest needs a newer Python than this project does, so
+# without one, a conda client gets it. Neither waits for .venv.
 new_python := $(shell for python in python3.14 python3.13 python3.12; do \
   $$python $(new_enough) 2>/dev/null && echo $$python && break; done)
 conda := $(shell command -v micromamba || command -v mamba || command -v conda || echo micromamba)
-install_site = bin/python -m pip --disable-pip-version-check install --quiet -e . mysqlclient
-.cache/django-oldest/.installed: $(installed)
-	@$(venv)/bin/python -m venv --clear $(@D)
-	@$(@D)/$(install_site) 'Django==4.2.*' >&2
+pip_site = $(@D)/bin/python -m pip --disable-pip-version-check install --quiet --no-compile
+.cache/django-oldest/.installed: pyproject.toml
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(pip_site) -e . 'Django==4.2.*' >&2
 	@touch $@
-.cache/django-newest/.installed: $(installed)
+.cache/django-newest/.installed: pyproject.toml
 	@rm -rf $(@D)
 	@$(if $(new_python),$(new_python) -m venv $(@D),$(conda) create -q -y -p $(CURDIR)/$(@D) -c conda-forge python=3.13 pip) >&2
-	@$(@D)/$(install_site) Django >&2
+	@$(pip_site) -e . Django >&2
+	@touch $@
+# It is built, which needs gcc, pkg-config and libmariadb-dev.
+.cache/django-%/.mysqlclient: .cache/django-%/.installed
+	@$(pip_site) mysqlclient >&2
 	@touch $@
 
 # The plugins of Django and SQLAlchemy. Their environment takes both frameworks, in the locked versions, from .venv.
 .cache/plugins/.installed: $(installed) tests/support/plugins/requirements.txt
 	@$(venv)/bin/python -m venv --clear --without-pip $(@D)
 	@$(share_venv)
-	@$(venv)/bin/python -m pip --python $(@D)/bin/python --disable-pip-version-check install --quiet --no-deps \
+	@$(venv)/bin/python -m pip --python $(@D)/bin/python --disable-pip-version-check install --quiet --no-deps --no-compile \
 	  -r tests/support/plugins/requirements.txt >&2
 	@touch $@
 
 .PHONY: test-plugins
 test-plugins: .cache/plugins/.installed ## Compare a handler's transaction with a plain one, under real plugins
-	@pytest -q tests/integration/receiver/plugins/check_plugins.py
+	@pytest -q $(plugins)
 
 django_sites := .cache/django-oldest .cache/django-newest
 .PHONY: test-django
-test-django: test-plugins $(django_sites:=/.installed) ## Test the plugins, and the oldest and newest Django with both drivers
+test-django: test-plugins $(django_sites:=/.mysqlclient) ## Test the plugins, and the oldest and newest Django with both drivers
 	@for site in $(django_sites); do for driver in PyMySQL mysqlclient; do \
 	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
 	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
@@ -132,8 +161,7 @@ test-django: test-plugins $(django_sites:=/.installed) ## Test the plugins, and 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
 test-mysql-8.4: $(installed) ## Test the inbox and the relay on the oldest MySQL that is allowed; needs Docker or a conda client
-	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest -m 'not long' tests/integration/receiver/inbox \
-	  tests/integration/receiver/outbox/test_commits.py
+	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest tests/integration/receiver/inbox tests/integration/receiver/outbox/test_commits.py
 
 .PHONY: test-oceanbase
 test-oceanbase: $(installed) ## Test the receiver on seekdb, OceanBase's single-node build (Linux)

@@ -1,12 +1,16 @@
 """`make test-oceanbase`: install seekdb, and run the receiver's tests on it. The platform stays on MySQL.
 
 Arguments replace the choice of tests. Each test creates its tables, which takes seekdb a second, so not all are chosen.
+It is also a plugin of pytest for the run of the chosen tests.
 """
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+
+import pytest
 
 from tests.support.checkout import ROOT
 
@@ -33,6 +37,15 @@ CHOSEN = {
 """Files, each with an expression for pytest's -k."""
 
 
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Refuse a word that chooses nothing. Otherwise, a test that is renamed or moved would leave this run unnoticed."""
+    for path, words in CHOSEN.items():
+        names = [item.name for item in session.items if item.path == ROOT / path]
+        for word in sorted(set(re.findall(r"[\w-]+", words)) - {"and", "or"}):
+            if not any(word in name for name in names):
+                raise pytest.UsageError(f"{path} has no test for {word!r}; correct CHOSEN in {__name__}")
+
+
 def main() -> int:
     folder = ROOT / ".cache" / f"seekdb-{VERSION}"
     program = folder / "pylibseekdb/seekdb"
@@ -40,7 +53,7 @@ def main() -> int:
         install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade", "--target", folder]
         subprocess.run([*install, f"pylibseekdb=={VERSION}"], check=True)
     names = " or ".join(f"({path.rpartition('/')[2]} and ({words}))" for path, words in CHOSEN.items())
-    tests = sys.argv[1:] or [*CHOSEN, "-k", names]
+    tests = sys.argv[1:] or [*CHOSEN, "-k", names, "-p", "tests.support.database.oceanbase"]
     return subprocess.call([sys.executable, "-m", "pytest", f"--seekdb={program}", *tests], cwd=ROOT)
 
 
