@@ -38,8 +38,9 @@ class NodeTooOld(Exception):
 class _Checked(msgspec.Struct, frozen=True):
     """The stored progress of the check.
 
-    `newest` has the time and id of the newest inbox row that the check has seen. If that row is gone, the inbox was
-    restored without `receiver_state`, and the checkpoint is void.
+    `newest` has the time and id of an inbox row of the last page that had any. If that row is gone, the inbox was
+    restored without `receiver_state`, and the checkpoint is void. The order of the pages decides, not the rows' times,
+    because the database's clock can step back.
     """
 
     checkpoint: Checkpoint = Checkpoint()
@@ -122,7 +123,7 @@ class LossCheck:
                 return missing, checked
             if not save:
                 return [], checked
-            moved = _Checked(page.checkpoint, max(checked.newest, newest))
+            moved = _Checked(page.checkpoint, newest or checked.newest)
             await state.write(tx, self._scope, self._name, msgspec.json.encode(moved).decode())
             self._after = moved.checkpoint.after
             return [], moved

@@ -55,7 +55,11 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
     assert "replay --missing" in before.said[-1]
     assert await orders(dsn) == dict.fromkeys(early + late, 1)
 
-    # Now Orbit is the side that has forgotten a result, and has another one than the view.
+
+@pytest.mark.long
+async def test_verify_names_a_result_that_orbit_has_forgotten_or_has_another_of(variables, results, platform_dsn):
+    async with hasty(variables):
+        late = await results(2)
     await sql(platform_dsn, "DELETE d, e FROM deliveries d JOIN events e USING (event_id) WHERE task_id = %s", late[0])
     other = """UPDATE events SET event = REPLACE(event, '"state"', '"result":1,"state"') WHERE task_id = %s"""
     await sql(platform_dsn, other, late[1])
@@ -64,6 +68,7 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
     assert found == {late[0]: "view_ahead", late[1]: "view_differs"}
 
 
+@pytest.mark.long
 async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
     receiver, variables, results, platform_dsn, api
 ):
@@ -80,6 +85,7 @@ async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
     assert "receiver_missing_events 2" in metrics.text
 
 
+@pytest.mark.long
 async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiver, variables, results, api):
     await receiver.sql(business.TABLE)
     async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
@@ -90,6 +96,7 @@ async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiv
     assert len(await orders(receiver.dsns.admin)) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("max_open", [0, 10])
 async def test_a_checkpoint_saves_work_and_hides_nothing(
     receiver, variables, results, platform_dsn, api, monkeypatch, max_open
@@ -139,6 +146,29 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             assert (await api.http.post(path, json=page["checkpoint"])).json()["event_ids"] == ids[-1:]
         finally:
             await lane.close()
+
+
+@pytest.mark.long
+async def test_an_inbox_that_goes_back_alone_is_noticed_after_the_clock_has_stepped_back(
+    receiver, variables, results, api
+):
+    dsn, scope = receiver.dsns.admin, {"consumer_name": "task-result-view", "queue_id": api.queue_id}
+    async with (
+        OrbitClient.from_environment(variables) as client,
+        Lane(receiver.dsns.run, PATIENT, name="test") as lane,
+    ):
+        check = LossCheck(client, lane, scope, variables["ORBIT_SUBSCRIPTION_ID"])
+        async with hasty(variables):
+            await results(1)
+        await receiver.sql("DELETE FROM receiver_state WHERE name LIKE 'checked:%%'")
+        await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at + INTERVAL 1 HOUR")
+        assert await check.missing(advance=True) == []
+        earlier = await asyncio.to_thread(dump, dsn)
+        async with hasty(variables):
+            await results(1)
+        assert await check.missing(advance=True) == []
+        await asyncio.to_thread(restore, dsn, {"receiver_inbox": earlier["receiver_inbox"]})
+        assert len(await check.missing()) == 1
 
 
 @pytest.fixture
