@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.backoff import reconnect_delay
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from typing import Never, TypeAlias
 
+    from orbit.protocol.events.event import Event
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts, Subscription
@@ -99,7 +101,7 @@ async def consume(
     platform or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
-    admission = Admission(settings, (fence := Fence(settings)).check)
+    admission = Admission(settings, (fence := Fence(settings)).check, fence.check_server)
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection)
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
@@ -167,7 +169,7 @@ async def consume(
         )
         try:
             async with while_ready(monitor):
-                outages = _pause_in_outages(queue.health, consumer, store, probe)
+                outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
                 mistakes = record(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
                 commits = CommitWatch(lanes, allowance, relay.activity).run()
@@ -247,11 +249,19 @@ async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Pro
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
 
-async def _pause_in_outages(health: Health, consumer: EventConsumer, store: Store, probe: Probe) -> Never:
+async def _pause_in_outages(
+    health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
+) -> Never:
+    async def passes(in_doubt: Event | None, probes: int) -> bool:
+        # The fence must learn of a missing database, and of a replay. The probe then reports what is wrong.
+        with suppress(DatabaseError):
+            await advance_fence()
+        return await probe.passes(in_doubt, probes)
+
     while True:
         await health.until_outage(partial(store.recorded, ()))
         consumer.pause()
-        await health.until_available(probe.passes)
+        await health.until_available(passes)
         consumer.resume()
 
 

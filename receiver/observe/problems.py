@@ -152,7 +152,7 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             source="database",
             title="The database does not answer",
             advice=f"{_sentence(failed['database'])} Repair the database. Then the receiver continues by itself, within"
-            " 30 s. Until then Orbit keeps the events.",
+            " 30 s, unless it has paused for a restore. Until then Orbit keeps the events.",
             section="ReceiverCannotStore",
             urgent=True,
         )

@@ -1,6 +1,7 @@
 """Notice that the database went back to an earlier state, and bring back the results that it has lost.
 
 fence       notices a dump that is loaded under a running receiver
+memory      decides from the fence whether a restore has begun, and whether it is over
 loss        finds events that were acknowledged and are not stored
 gone        finds lost events that Orbit no longer has either
 watch       repeats these checks while a receiver runs

@@ -1,32 +1,36 @@
 """Notice that a dump is being loaded under a running receiver.
 
 A dump replaces one table after the other, so a result that is stored meanwhile ends up twice or not at all. The fence
-is a time in the table that a dump replaces first. Receivers keep raising it, and each storing transaction reads it at
-its end. If it is not lower than this process has seen it, the restore had not begun when the transaction wrote, and so
-will replace all of its rows or none.
+is a row in the table that a dump replaces first. Receivers keep raising it, and each storing transaction reads it at
+its end. If it is there, and not lower than this process has seen it, the restore had not begun when the transaction
+wrote, and so will replace all of its rows or none.
 
-Nothing tells when a restore is over, so a person must: a start and a replay raise the fence to the present, which is
-above what any paused receiver has seen. A failover or a restart of the server can lower the fence too, but takes all
-tables back at once. So times are only compared within one run of one server.
+Nothing tells when a restore is over, so a person must, with a start or a replay. Until then the process waits, whatever
+happens to the row or the server. `receiver.restore.memory` decides both; this module has the SQL.
 """
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from orbit.mysql.connection.session import SERVER_ID
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.runtime.logs import get_logger
+from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.state import CALL_S
+from receiver.restore.memory import Memory, Reading
 from receiver.setup.admission import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
+    from datetime import datetime
     from typing import Never
 
     from orbit.mysql.lane import Lane
@@ -39,31 +43,39 @@ UNFENCED: Final = "a restore under a running receiver is not noticed, and can do
 CREATE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
 _RESTORED: Final = "a backup is being restored; when that is over, run `receiver replay --missing`"
-_DROPPED: Final = "0_receiver_fence is gone; unless a backup is being restored, run `receiver migrate` and restart"
-_HIGHER: Final = "raised_at = GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
-# The upper bits of UUID_SHORT() are the time at which the server has started (MySQL manual, "Miscellaneous Functions").
-_READ: Final = sql(
-    f"SELECT CONCAT_WS('/', {SERVER_ID}, UUID_SHORT() >> 24), MAX(raised_at), MAX(paused)"
-    " FROM 0_receiver_fence WHERE $scope"
+_DROPPED: Final = (
+    "the receiver's tables are not all there; restore a backup, or else run `receiver init` or `receiver migrate`."
+    " When that is over, run `receiver replay --missing`"
 )
-_RAISE: Final = sql(f"UPDATE 0_receiver_fence SET {_HIGHER} WHERE $scope AND raised_at >= $seen AND NOT paused")
-_PAUSE: Final = sql("UPDATE 0_receiver_fence SET paused = 1 WHERE $scope AND raised_at < $seen")
+_DENIED: Final = "the account may no longer use 0_receiver_fence or the inbox; grant SELECT, INSERT and UPDATE again"
+_RESUMED: Final = "resumed"
+"""The name in `receiver_state` of the reading that the last start or replay has left."""
+
+_NO_SUCH_DATABASE: Final = 1049
+_SHUT_OUT: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})  # no grant, no account, no account for this host
+
+# One microsecond would do. But receivers of earlier releases only go on when the fence is above all that they have seen.
+_HIGHER: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
+_SEEN: Final = "CAST($seen AS DATETIME(6))"
+_READ: Final = sql(f"SELECT {SERVER_ID}, UUID_SHORT(), MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
+_SERVER: Final = sql(f"SELECT {SERVER_ID}, UUID_SHORT()")
+_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
+_RAISE: Final = sql(
+    f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_HIGHER}, {_SEEN})"
+    " WHERE $scope AND raised_at >= $least AND NOT paused"
+)
+# This puts the fence back where it was, so that the next start or replay raises it above every dump.
+_PAUSE: Final = sql(
+    f"UPDATE 0_receiver_fence SET paused = 1, raised_at = GREATEST(raised_at, {_SEEN})"
+    " WHERE $scope AND raised_at = $found"
+)
 _RESUME: Final = sql(
     "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
-    f" VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0) ON DUPLICATE KEY UPDATE {_HIGHER}, paused = 0"
+    " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
+    f" ON DUPLICATE KEY UPDATE raised_at = {_HIGHER}, paused = 0"
 )
-_NO_ROW: Final = datetime.min  # noqa: DTZ901 - MySQL's times have no zone
 
 _log: Final = get_logger(__name__)
-
-
-class _Reading(NamedTuple):
-    server_run: str
-    raised_at: datetime
-    paused: bool
-
-    def is_below(self, earlier: _Reading) -> bool:
-        return self.server_run == earlier.server_run and self.raised_at < earlier.raised_at
 
 
 class Fence:
@@ -75,48 +87,70 @@ class Fence:
     def __init__(self, settings: ConsumeSettings) -> None:
         self._scope = settings.scope
         self._pauses = settings.handler is not None
-        self._seen: _Reading | None = None
+        # The end of a restore replaces this object, so a query that was sent before cannot begin the pause again.
+        self._memory: Memory | None = None
         self._stored = asyncio.Event()
-        self._warned = self.went_back = False
+        self._warned = False
+
+    @property
+    def went_back(self) -> bool:
+        """Whether a restore was noticed, and nobody has said yet that it is over."""
+        return self._memory is not None and self._memory.restoring
 
     async def resume(self, lanes: Lane | LanePool) -> None:
         """Declare that no restore is running. This also lets the other instances of the receiver go on."""
 
-        async def work(transaction: Transaction) -> _Reading:
+        async def work(transaction: Transaction) -> Reading | None:
             await transaction.execute(_RESUME, self._scope)
-            return await self._read(transaction)
+            now = await self._read(transaction)
+            if await state.obstacle(transaction) is None:
+                await state.write(transaction, self._scope, _RESUMED, msgspec.json.encode(now).decode())
+            return now
 
-        self._seen, self.went_back = await if_migrated(lanes.run(work, budget_s=CALL_S)), False
-        if self._seen is None and not self._warned:
+        now = await if_migrated(lanes.run(work, budget_s=CALL_S))
+        self._memory = None if now is None else Memory(now)
+        if now is None and not self._warned:
             self._warned = True
             _log.warning("no fence", effect=UNFENCED, todo=CREATE)
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if a restore has begun. Call it last in a transaction that stores events. It locks no row."""
         self._stored.set()
-        # Taken before the query, because a time that is committed meanwhile may be above its answer.
-        if self._pauses and (seen := self._seen) is not None:
-            self._compare(seen, await if_migrated(self._read(transaction)))
+        if self._pauses and (memory := self._memory) is not None:
+            with self._noting_errors(memory):
+                await self._look(transaction, memory)
+            if memory.restoring:
+                raise Refusal(_RESTORED)
+
+    async def check_server(self, transaction: Transaction) -> None:
+        """Raise Refusal if a new connection leads to a server that has come back without the receiver's tables.
+
+        A dump may already have brought the fence, which alone would look as after a failover.
+        """
+        if self._pauses and (memory := self._memory) is not None:
+            ((server, number),) = await transaction.fetch(_SERVER)
+            if _run_of(server, number) != memory.seen.server_run:
+                with self._noting_errors(memory):
+                    await transaction.fetch(_TABLES)
 
     async def advance(self, lanes: LanePool) -> None:
-        """Move the fence forward.
+        """Move the fence forward, or find out whether the restore is over.
 
-        With a handler, raise Refusal if it went back, and mark its row as paused. `status` and the other instances read
-        that mark.
+        With a handler, raise Refusal during a restore, and mark the row as paused. `status` and the other instances
+        read that mark.
         """
-        if (seen := self._seen) is None:
+        if (memory := self._memory) is None:
             await self.resume(lanes)
             return
-        values: dict[str, str | datetime] = {**self._scope, "seen": seen.raised_at}
-
-        async def work(transaction: Transaction) -> _Reading:
-            await transaction.execute(_RAISE, values)
-            now = await self._read(transaction)
-            if self._pauses and now.is_below(seen):
-                await transaction.execute(_PAUSE, values)
-            return now
-
-        self._compare(seen, await if_migrated(lanes.run(work, budget_s=CALL_S)))
+        with self._noting_errors(memory):
+            before = memory.seen
+            now, over = await lanes.run(partial(self._advance, memory), budget_s=CALL_S)
+            # Only now, because other transactions would find the fence lower than a time that is not committed.
+            memory.note(before, now)
+            if over and now is not None and self._memory is memory:
+                self._memory = Memory(now)
+        if self._pauses and self.went_back:
+            raise Refusal(_RESTORED)
 
     async def follow_storing(self, lanes: LanePool) -> Never:
         """Advance the fence soon after events were stored.
@@ -127,32 +161,66 @@ class Fence:
             await self._stored.wait()
             await asyncio.sleep(AFTER_STORING_S)
             self._stored.clear()
-            if self._seen is not None:
+            if self._memory is not None:
                 with suppress(DatabaseError):  # the next round of the loss check repeats this, and reports it
                     await self.advance(lanes)
 
-    def _compare(self, seen: _Reading, now: _Reading | None) -> None:
-        """Set `went_back`, and with a handler raise Refusal after a restore.
+    async def _advance(self, memory: Memory, transaction: Transaction) -> tuple[Reading | None, bool]:
+        """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore."""
+        least = memory.seen.raised_at
+        # A missing row is not inserted, because the dump would then fail to insert its own.
+        if (now := await self._look(transaction, memory)) is None:
+            return None, False
+        over = memory.restoring and memory.is_over(now, await self._resumed(transaction))
+        values: dict[str, str | datetime] = {**self._scope, "seen": memory.seen.raised_at}
+        if over or not memory.restoring:
+            await transaction.execute(_RAISE, values | {"least": now.raised_at if over else least})
+        elif self._pauses:
+            await transaction.execute(_PAUSE, values | {"found": now.raised_at})
+        after = await self._read(transaction)
+        # Another instance may have paused the row in between.
+        return after, over and after is not None and not after.paused
 
-        Otherwise, remember the higher reading. `now` is None if the table is gone.
-        """
-        if now is None or now.paused or now.is_below(seen):
-            self.went_back = True
+    @contextmanager
+    def _noting_errors(self, memory: Memory) -> Iterator[None]:
+        """Remember what an error says about a restore. An error about a table becomes a Refusal, if this can pause."""
+        try:
+            yield
+        except DatabaseError as error:
+            memory.restoring |= error.errno in {NO_SUCH_TABLE, _NO_SUCH_DATABASE}
+            memory.shut_out |= error.errno in _SHUT_OUT
+            if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
+                raise
             if self._pauses:
-                raise Refusal(_DROPPED if now is None else _RESTORED)
-            return
-        self.went_back = False
-        if now.raised_at == _NO_ROW:
-            self._seen = None  # after a failover to a server that has never had the row
-        elif self._seen is None or now.server_run != self._seen.server_run or now.raised_at > self._seen.raised_at:
-            self._seen = now
+                raise Refusal(_DROPPED if error.errno == NO_SUCH_TABLE else _DENIED) from None
 
-    async def _read(self, transaction: Transaction) -> _Reading:
-        ((server_run, raised_at, paused),) = await transaction.fetch(_READ, self._scope)
-        return _Reading(server_run, raised_at or _NO_ROW, bool(paused))
+    async def _look(self, transaction: Transaction, memory: Memory) -> Reading | None:
+        before = memory.seen  # a time that is committed during the query may be above its answer
+        memory.note(before, now := await self._read(transaction))
+        return now
+
+    async def _read(self, transaction: Transaction) -> Reading | None:
+        ((server, number, raised_at, paused),) = await transaction.fetch(_READ, self._scope)
+        return None if raised_at is None else Reading(_run_of(server, number), number, raised_at, bool(paused))
+
+    async def _resumed(self, transaction: Transaction) -> Reading | None:
+        if await state.obstacle(transaction) is not None:
+            return None
+        try:
+            return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED) or "", type=Reading)
+        except msgspec.DecodeError:
+            return None
+
+
+def _run_of(server: str, number: int) -> str:
+    """The upper bits of UUID_SHORT() are the time at which the server has started, and the others count its calls.
+
+    See the MySQL manual, "Miscellaneous Functions".
+    """
+    return f"{server}/{number >> 24}"
 
 
 async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
     """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
     rows = await if_migrated(Rows(lane, scope, CALL_S).fetch(_READ))
-    return None if rows is None else bool(rows[0][2])
+    return None if rows is None else bool(rows[0][3])

@@ -22,12 +22,15 @@ from receiver.setup.binding import HANDLER, identify
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
     from datetime import datetime
+    from typing import TypeAlias
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from orbit.sdk import Binding, Subscription
     from receiver.settings import ConsumeSettings
+
+    Check: TypeAlias = Callable[[Transaction], Awaitable[None]]
 
 _NOTES: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
@@ -50,9 +53,11 @@ class Refusal(NotCommitted):
 class Admission:
     """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database."""
 
-    def __init__(self, settings: ConsumeSettings, check_fence: Callable[[Transaction], Awaitable[None]]) -> None:
+    def __init__(self, settings: ConsumeSettings, check_fence: Check, check_server: Check | None = None) -> None:
+        """`check_fence` runs in each storing transaction, and `check_server` on each new connection."""
         self._settings = settings
         self._check_fence = check_fence
+        self._check_server = check_server
         self._has_state = False
         self._binding: Binding | None = None
         self.earlier_names: Sequence[str] = ()
@@ -73,7 +78,14 @@ class Admission:
 
         Unlike `bind`, this does not write a missing database id, because a restore may be about to insert that row.
         """
-        if self._binding is not None and not (await identify(transaction, self._settings)).matches(self._binding):
+        ours, has_id = True, False
+        if self._binding is not None:
+            database = await identify(transaction, self._settings)
+            ours, has_id = database.matches(self._binding), database.database_id is not None
+        # A database without an id may yet become ours, on a server that has come back empty.
+        if self._check_server is not None and (ours or not has_id):
+            await self._check_server(transaction)
+        if not ours:
             raise Refusal("this is not the database to which the subscription is bound")
 
     async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:

@@ -2,19 +2,23 @@
 
 import asyncio
 import os
+import re
 import subprocess
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 
 import pytest
 
+from orbit.sandbox import RECEIVER_RUN_PRIVILEGES, Database
 from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.database.dump import dump, load_table, restore
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually
-from tests.support.receiver import business
+from tests.support.receiver import business, restoring
 from tests.support.receiver.commands import ran
-from tests.support.receiver.process import ReceiverProcess, cancelled_task, message
-from tests.support.receiver.restoring import BACK, HANDLER, hasty, orders, problems, traffic
+from tests.support.receiver.process import ReceiverProcess, cancelled_task, deliveries, message
+from tests.support.receiver.restoring import BACK, HANDLER, eager, hasty, orders, problems, traffic
 
 FENCE = "0_receiver_fence"
 CREDIT = {"RECEIVER_HANDLER": f"{business.__name__}:credit", "RECEIVER_AUTO_REPLAY": "1"}
@@ -45,7 +49,7 @@ async def shop(receiver):
 
 async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, variables, results, api):
     variables = variables | CREDIT
-    async with hasty(variables) as process:
+    async with eager(variables) as process:
         tasks = await results(1)
         earlier = await backup(shop)
         tasks += await results(2)
@@ -64,6 +68,7 @@ async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, va
     await assert_each_once(receiver, tasks)
 
 
+@pytest.mark.long
 async def test_a_storing_transaction_notices_it_by_itself_and_a_start_ends_the_pause(
     receiver, shop, variables, results, api
 ):
@@ -111,6 +116,7 @@ async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop,
     await assert_each_once(receiver, tasks)
 
 
+@pytest.mark.long
 async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):
     dsn = receiver.dsns.admin
     async with hasty(variables) as process:
@@ -126,27 +132,179 @@ async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(re
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
+@pytest.fixture
+async def accounts(own_mysql):
+    """A receiver's database on a server of its own."""
+    made = await new_receiver(own_mysql)
+    await init(made.init)
+    await admin.sql(made.admin, business.TABLE)
+    return made
+
+
+async def restart(server, *, as_another=False):
+    ((folder,),) = await admin.sql(server.admin, "SELECT @@datadir")
+    await asyncio.to_thread(server.control.kill)
+    if as_another:
+        await asyncio.to_thread(Path(folder, "auto.cnf").unlink)  # it has the server's UUID
+    await asyncio.to_thread(server.control.start)
+
+
+@asynccontextmanager
+async def unseen(server, accounts):
+    """Keep the receiver out, so that it only sees the state in which the block leaves the server."""
+    await admin.sql(server.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT LOCK")
+    await admin.disconnect(server.admin, accounts.run.user)
+    yield
+    await admin.sql(server.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT UNLOCK")
+
+
+def refused(line):
+    return line["message"] in {"database still unavailable", "database refused"}
+
+
+async def until_probed(*processes):
+    """Wait until each receiver has begun a probe of the database, and has failed."""
+    for process in processes:
+        await process.logged(refused, count=sum(map(refused, process.log)) + 2)
+
+
 @pytest.mark.long
-async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variables, results, own_mysql):
-    accounts = await new_receiver(own_mysql)
-    await init(accounts.init)
-    await admin.sql(accounts.admin, business.TABLE)
+@pytest.mark.parametrize(
+    "found",
+    ["no tables", "no tables, and a newest dump", "no database", "no account", "only the fence", "a second restart"],
+)
+async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
+    variables, results, own_mysql, accounts, api, platform_dsn, found
+):
+    """`found` is what the receivers find after the restart. The dump then stalls before the rows of its last table."""
+    dsn, user, database = accounts.admin, accounts.run.user, accounts.admin.database
+    for statement in ("CREATE TABLE wallets (credits INT NOT NULL)", "INSERT INTO wallets VALUES (0)"):
+        await admin.sql(dsn, statement)
+    variables = variables | {
+        "ORBIT_RECEIVER_DSN": accounts.run.render(),
+        "RECEIVER_HANDLER": f"{restoring.__name__}:credit_wallet",
+        "RECEIVER_AUTO_REPLAY": "1",
+    }
+
+    def mysqldump(dsn):
+        options = ("--single-transaction", "--no-tablespaces", "--compact")  # so that it can be loaded in parts
+        return client("mysqldump", dsn, *options)
+
+    async def load(text):
+        await asyncio.to_thread(client, "mysql", dsn, given=text)
+
+    async with eager(variables) as first, eager(variables) as second:
+        for process in (first, second):
+            await process.logged(message("consuming"))
+        await results(10)
+        text = await backup(dsn, mysqldump)
+        await results(10)
+        async with unseen(own_mysql, accounts):
+            if found == "no tables, and a newest dump":
+                text = await asyncio.to_thread(mysqldump, dsn)
+            parts = rb"(?s)(.*INSERT INTO `0_receiver_fence`.*?;\n)(.*)(INSERT INTO `wallets`.*)"
+            fence, tables, rows = re.fullmatch(parts, text).groups()
+            await restart(own_mysql, as_another=True)
+            await admin.sql(dsn, f"DROP DATABASE {database}")
+            if found != "no database":
+                await admin.sql(own_mysql.admin, f"CREATE DATABASE {database}")
+            if found == "only the fence":
+                await load(fence)
+            if found == "no account":  # MySQL answers a wrong password in the same way
+                await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY 'another'")
+        for _ in range(10):
+            await cancelled_task(api)
+        await until_probed(first, second)
+        assert "init" in await problems(variables) or found in {"no database", "no account"}
+
+        await admin.sql(own_mysql.admin, f"CREATE DATABASE IF NOT EXISTS {database}")
+        await load(tables if found == "only the fence" else fence + tables)
+        if found == "no account":
+            await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY %s", accounts.run.password)
+        if found == "a second restart":
+            await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+            async with unseen(own_mysql, accounts):
+                await restart(own_mysql)
+                await load(f"DROP TABLE {FENCE};".encode() + fence)  # the dump is repeated, and the mark is gone
+
+        async def paused_or_stored():
+            rows = await deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"])
+            return all(row["state"] == "ACKED" for row in rows) or "has paused" in await problems(variables)
+
+        await eventually(paused_or_stored)
+        await load(rows)
+        status, replayed = await ran("status", "replay --missing", variables=variables)
+        await results(0)
+        assert await admin.sql(dsn, "SELECT credits FROM wallets") == [(30,)]
+        assert (status.code, "has paused" in status.said[0], replayed.code) == (1, True, 0)
+        assert await problems(variables) == ""
+
+
+@pytest.mark.long
+async def test_restarts_without_a_loss_never_pause(variables, results, own_mysql, accounts, api):
+    """Nor does a wrong password, or a privilege that is missing for a while."""
+    user, variables = accounts.run.user, variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render()}
+    async with eager(variables) as process:
+        tasks = await results(1)
+        await restart(own_mysql)
+        tasks += await results(1)
+        await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY 'another'")
+        await restart(own_mysql, as_another=True)
+        tasks.append(await cancelled_task(api))
+        await process.logged(lambda line: refused(line) and line.get("errno") == 1045, count=2)
+        await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY %s", accounts.run.password)
+        tasks += await results(1)
+        async with unseen(own_mysql, accounts):
+            await admin.sql(accounts.admin, f"REVOKE SELECT ON {accounts.admin.database}.* FROM '{user}'")
+        tasks.append(await cancelled_task(api))
+        await until_probed(process)
+        async with unseen(own_mysql, accounts):
+            await admin.sql(accounts.admin, f"GRANT SELECT ON {accounts.admin.database}.* TO '{user}'")
+        tasks += await results(1)
+    assert (await orders(accounts.admin), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("noticed", ["before the replay", "after the replay"])
+async def test_a_replay_ends_the_pause_after_the_clock_has_stepped_back(
+    variables, results, own_mysql, accounts, noticed
+):
+    dsn, variables = accounts.admin, variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render()}
+    other = await asyncio.to_thread(own_mysql.create_account, Database(dsn.database, dsn), RECEIVER_RUN_PRIVILEGES)
+    async with eager(variables):
+        tasks = await results(1)
+        earlier = await backup(dsn)
+        tasks += await results(2)
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(unseen(own_mysql, accounts))
+            await admin.sql(dsn, "SET GLOBAL init_connect = 'SET timestamp = UNIX_TIMESTAMP() - 3600'")
+            assert await admin.sql(other, "SELECT NOW() < SYSDATE() - INTERVAL 59 MINUTE") == [(1,)]
+            await asyncio.to_thread(restore, dsn, earlier)
+            if noticed == "before the replay":
+                await stack.aclose()
+                await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+            (replayed,) = await ran("replay --missing", variables=variables | {"ORBIT_RECEIVER_DSN": other.render()})
+            assert replayed.code == 0
+        tasks += await results(1)
+    assert (await orders(dsn), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
+
+
+@pytest.mark.long
+async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variables, results, own_mysql, accounts):
     variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render(), "RECEIVER_AUTO_REPLAY": "1"}
     async with hasty(variables) as process:
         tasks = await results(1)
         earlier = await backup(accounts.admin)
         tasks += await results(2)
-        # The receiver only sees the server again when it is in that state, as after the restore of a disk's snapshot.
-        await admin.sql(accounts.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT LOCK")
-        await asyncio.to_thread(own_mysql.control.kill)
-        await asyncio.to_thread(own_mysql.control.start)
-        await asyncio.to_thread(restore, accounts.admin, earlier)
-        await admin.sql(accounts.admin, f"ALTER USER '{accounts.run.user}' ACCOUNT UNLOCK")
+        async with unseen(own_mysql, accounts):  # as in the restore of a disk's snapshot
+            await restart(own_mysql)
+            await asyncio.to_thread(restore, accounts.admin, earlier)
         await process.logged(BACK, within_s=60)
         tasks += await results(1)
     assert (await orders(accounts.admin), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
 
 
+@pytest.mark.long
 async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, variables, results):
     async with hasty(variables | CREDIT) as process, admin.session(shop) as other:
         await process.logged(message("consuming"))
@@ -155,6 +313,7 @@ async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, va
         await assert_each_once(receiver, await results(2))
 
 
+@pytest.mark.long
 async def test_without_the_table_it_works_says_what_it_misses_and_takes_it_up_later(receiver, shop, variables, results):
     await receiver.sql(f"RENAME TABLE {FENCE} TO later")
     async with hasty(variables | CREDIT) as process:
@@ -166,6 +325,7 @@ async def test_without_the_table_it_works_says_what_it_misses_and_takes_it_up_la
     assert len(await process.logged(message("no fence"))) == 1
 
 
+@pytest.mark.long
 async def test_the_alarms_that_0_3_0_has_guessed_are_not_reported(receiver, variables, api):
     notes = {
         "restore:" + "0" * 32: '[["orders"],["receiver_inbox"],true]',

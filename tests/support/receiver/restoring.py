@@ -17,8 +17,17 @@ HANDLER = {"RECEIVER_HANDLER": f"{business.__name__}:on_result"}
 BACK = message("missing events are back")
 
 
+async def credit_wallet(transaction, event):
+    """A handler that loses its credit without an error if the table is still empty."""
+    await transaction.execute("UPDATE wallets SET credits = credits + 1")
+
+
 def hasty(variables, *options):
     return ReceiverProcess("consume", *options, variables=variables, module="tests.support.receiver.hasty")
+
+
+def eager(variables, *options):
+    return ReceiverProcess("consume", *options, variables=variables, module="tests.support.receiver.eager")
 
 
 async def orders(dsn):

@@ -1,0 +1,67 @@
+"""What one process knows of the fence: whether a restore has begun, and whether a person has said that it is over.
+
+No clock decides anything here, and there is no I/O. `raised_at` is only compared with other values of its own row.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime  # noqa: TC003 - msgspec reads the annotation
+
+import msgspec
+
+
+class Reading(msgspec.Struct, frozen=True):
+    """The fence's row at one moment.
+
+    `server_run` names the server and its start. `number` comes from a counter in that server's memory, so it orders the
+    readings of one run, and neither a dump nor a clock can take it back.
+    """
+
+    server_run: str
+    number: int
+    raised_at: datetime
+    paused: bool
+
+
+@dataclass(slots=True)
+class Memory:
+    """What a process has seen since the last start or replay that it knows of. `seen` is the last good reading."""
+
+    seen: Reading
+    restoring: bool = False
+    """Whether a restore was noticed. No reading takes this back, because a dump can hold any row."""
+    shut_out: bool = False
+    """Whether the server has refused the account since `seen`, as one that has come back empty does."""
+    paused_at: datetime | None = None
+    """The fence's time when its row last said `paused`."""
+
+    def note(self, before: Reading, now: Reading | None) -> None:
+        """Take in a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
+
+        A failover or a restart can lower the fence too, but takes all tables back at once. So a lower fence means no
+        restore if it is on another run of the server, and that run has let the receiver in from the beginning.
+        """
+        if now is None:
+            self.restoring = True
+        elif now.paused:
+            self.restoring, self.paused_at = True, now.raised_at
+        elif now.raised_at < before.raised_at and (now.server_run == before.server_run or self.shut_out):
+            self.restoring = True
+        elif not self.restoring and (now.server_run != self.seen.server_run or now.raised_at >= self.seen.raised_at):
+            self.seen, self.shut_out = now, False
+
+    def is_over(self, now: Reading, resumed: Reading | None) -> bool:
+        """Return whether a start or a replay has followed the restore. `resumed` is the reading that the last one left.
+
+        It has if it lifted the pause in the row. It can also come before this process has written that pause, and then
+        shows by being later than the last good reading.
+        """
+        if now.paused:
+            return False
+        if self.paused_at is not None and now.raised_at > max(self.paused_at, self.seen.raised_at):
+            return True
+        # One from another run may have come with the dump. One above the fence was before the dump replaced the fence.
+        if resumed is None or resumed.server_run != now.server_run or resumed.raised_at > now.raised_at:
+            return False
+        return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number
