@@ -1,6 +1,9 @@
 """An application's tasks, each defined once. This only combines the outbox, the router, the runner and schedules.
 
-definition    `App` and its tasks
+definition    `App`
+task          one of its tasks
+options       a task's defaults and its schedule
+signatures    what a task's functions take and return
 start         what `receiver work` settles with Orbit before it starts
 worker        runs the tasks beside a receiver
 """
