@@ -78,7 +78,7 @@ async def _replay(settings: ConsumeSettings, selections: list[Selection], *, dry
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
-        admission = Admission(settings, (fence := Fence(settings)).check)
+        admission = Admission(settings, (fence := Fence(settings)).check, fence.check_server)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)

@@ -49,6 +49,10 @@ DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 SIGNS: Final = "signs"
 """The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
+_NO_TABLE: Final = (
+    "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
+    " `receiver replay --missing`"
+)
 
 T = TypeVar("T")
 
@@ -202,7 +206,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
     found: dict[str, Any] = {}
     for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
         if table not in tables.sizes:
-            return f"there is no table {table}; run `receiver init`"
+            return f"there is no table {table}; {_NO_TABLE}"
         found[f"{name}_rows_estimate"], found[f"{name}_bytes"] = tables.sizes[table]
     found[SIGNS] = {
         "mistakes": await recorded(lane, settings),
