@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from orbit.protocol.events.event import decode_result
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import register
 from orbit.sdk.usercode.functions import called
@@ -48,6 +49,15 @@ def with_result(function: Callable[..., Any], task_function: Callable[..., Any])
         return function(transaction, event, event.result_as(kind))
 
     return routed
+
+
+def result_decoder(task_function: Callable[..., Any]) -> Callable[[str | None], Any]:
+    """Return a function that turns a stored result's JSON, or None, into the type that the task returns.
+
+    Raises InvalidConfiguration. The function raises msgspec.ValidationError, a ValueError, if the result does not fit.
+    """
+    kind = _hint(task_function, "return", Any)
+    return lambda text: decode_result(text, kind)
 
 
 def _taking_payload(function: Any) -> Callable[..., Any]:

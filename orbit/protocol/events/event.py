@@ -184,18 +184,23 @@ class Event:
         Numbers are exact: a fraction becomes a Decimal unless the type asks for a float. No result is None, which
         `kind` has to allow. Raises msgspec.ValidationError, a ValueError that names the part that does not fit.
         """
-        try:
-            return msgspec.json.Decoder(kind, float_hook=Decimal, dec_hook=_model).decode(self.result or "null")
-        except msgspec.ValidationError as error:
-            if ValueError in type(error).__mro__:
-                raise
-            raise _ValidationError(*error.args) from error.__cause__
+        return decode_result(self.result, kind)
 
     def __repr__(self) -> str:
         return (
             f"Event(event_id={self.event_id!r}, event_type={self.event_type!r}, queue_id={self.queue_id!r},"
             f" task_id={self.task_id!r}, task_version={self.task_version}, state={self.state!r})"
         )
+
+
+def decode_result(text: str | None, kind: Any) -> Any:
+    """Decode the JSON of a result as `Event.result_as` does."""
+    try:
+        return msgspec.json.Decoder(kind, float_hook=Decimal, dec_hook=_model).decode(text or "null")
+    except msgspec.ValidationError as error:
+        if ValueError in type(error).__mro__:
+            raise
+        raise _ValidationError(*error.args) from error.__cause__
 
 
 class _ValidationError(msgspec.ValidationError, ValueError):
