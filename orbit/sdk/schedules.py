@@ -10,7 +10,6 @@ from typing import Final, Literal, Self, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
-from msgspec import UNSET
 
 from orbit import tracing
 from orbit.protocol.errors import ErrorCode, InvalidValue
@@ -25,8 +24,7 @@ from orbit.protocol.http.schedules import (
     ScheduleSummary,
     zone_warning,
 )
-from orbit.protocol.http.tasks import DAY_MS, Name, TaskAccepted
-from orbit.protocol.json.members import read_word
+from orbit.protocol.http.tasks import Name, TaskAccepted
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.limits import Limits
 from orbit.sdk.errors import HTTPError, InvalidRequest, OrbitError
@@ -35,7 +33,8 @@ from orbit.sdk.http.paths import query_of
 from orbit.sdk.http.tasks import TaskCalls
 from orbit.sdk.http.transport import HTTP
 from orbit.sdk.http.waiting import patiently
-from orbit.sdk.submission import milliseconds, seconds, task_of, whole
+from orbit.sdk.submission import seconds, task_of
+from orbit.sdk.timing import timing_of
 
 T = TypeVar("T")
 
@@ -89,9 +88,9 @@ class ScheduleMethods:
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float | timedelta = 3_600,
+        timeout_s: float | timedelta | None = None,
         attempt_timeout_s: float | timedelta = 300,
-        delay_s: float | timedelta = 0,
+        delay_s: float | timedelta | None = 0,
         patience_s: float | timedelta = 30,
     ) -> Schedule:
         """Have the platform submit a task at the times of `cron` in `zone` (by default UTC), or each `every_s` seconds.
@@ -99,13 +98,9 @@ class ScheduleMethods:
         Safe to repeat at each start of a program: the same arguments change nothing, others replace the definition, and
         a paused schedule stays paused. The arguments from `labels` on are those of `submit`.
         """
-        if (cron is None) == (every_s is None):
-            raise InvalidRequest("give either cron or every_s")
-        try:
-            catch_up = read_word(CatchUp, str(catch_up).upper(), "catch_up")
-            overlap = read_word(Overlap, str(overlap).upper(), "overlap")
-        except InvalidValue as error:
-            raise InvalidRequest(str(error)) from None
+        timing = timing_of(
+            cron=cron, zone=zone, every_s=every_s, catch_up=catch_up, catch_up_limit=catch_up_limit, overlap=overlap
+        )
         task = task_of(
             self._access.credentials.queue_id,
             handler,
@@ -123,15 +118,7 @@ class ScheduleMethods:
             delay_s=delay_s,
         )
         self._tasks.warn_of_single_attempt(task)
-        definition = DeclareSchedule(
-            task=task,
-            cron=UNSET if cron is None else cron,
-            zone=UNSET if zone is None else str(zone),
-            every_ms=UNSET if every_s is None else milliseconds(every_s, "every_s", 1_000, 366 * DAY_MS),
-            catch_up=catch_up,
-            catch_up_limit=whole(catch_up_limit, "catch_up_limit"),
-            overlap=overlap,
-        )
+        definition = DeclareSchedule(task=task, **timing)
         declared = await patiently(lambda: self.declare_schedule(name, definition), seconds(patience_s, "patience_s"))
         if warning := zone_warning(declared.zone):
             _log.warning("schedule %s: %s", name, warning)

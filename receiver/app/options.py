@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.convert import convert
+from orbit.protocol.http.schedules import DeclareSchedule
 from orbit.protocol.http.tasks import Name
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
+from orbit.sdk.submission import task_of
+from orbit.sdk.timing import check_cron, doubt_about_zone, timing_of
+from orbit.sdk.usercode.definitions import warn
+from orbit.sdk.usercode.results import written
+from orbit.sdk.usercode.standins import plain
 from receiver.app.signatures import check_payload
-from receiver.outbox.request import Options, row_of
+from receiver.outbox.request import Options, check_names, row_of
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -19,7 +28,9 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler
 
 _TIMES: Final = ("cron", "every_s")
-_OF_SCHEDULE: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap", "payload")
+_TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
+_OF_SCHEDULE: Final = (*_TIMING, "payload")
+_STARTS: Final = frozenset({"delay_s", "not_before"})
 
 
 class TaskOptions(Options, total=False):
@@ -36,13 +47,16 @@ class TaskOptions(Options, total=False):
 
 def defaults_of(name: str, options: TaskOptions) -> Options:
     """Return the options that each submission starts with. Raises what `row_of` raises, so already at the import."""
+    check_names(options, TaskOptions.__annotations__)
     defaults = cast("Options", {key: one for key, one in options.items() if key not in _OF_SCHEDULE})
     row_of(name, None, "key", defaults)
     return defaults
 
 
 def merged(defaults: Options, given: Options) -> Options:
-    """Return the options of one submission."""
+    """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
+    if any(given.get(name) is not None for name in _STARTS):
+        defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
     return {**defaults, **given}
 
 
@@ -60,6 +74,7 @@ def schedule_of(name: str, handler: RegisteredHandler, options: TaskOptions) -> 
         raise InvalidConfiguration(f"task {name}: a schedule needs either cron or every_s")
     if refused := options.keys() & {"queue_id", "not_before"}:
         raise InvalidConfiguration(f"task {name}: a schedule cannot have {min(refused)}")
+    _check_timing(name, options)
     try:
         msgspec.convert(name, Name)
         check_payload(name, handler, options.get("payload"))
@@ -68,3 +83,17 @@ def schedule_of(name: str, handler: RegisteredHandler, options: TaskOptions) -> 
     except InvalidRequest as error:
         raise InvalidConfiguration(f"{error}; give the schedule's tasks one with payload=") from None
     return {"name": name, "handler": name, "payload": None, **options}
+
+
+def _check_timing(name: str, options: TaskOptions) -> None:
+    try:
+        timing = timing_of(**{key: one for key, one in options.items() if key in _TIMING})  # type: ignore[arg-type]
+        if (cron := options.get("cron")) is not None:
+            check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
+        convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
+        if timing["zone"] and cron is None:
+            raise InvalidRequest("zone: is only for cron")
+        if timing["zone"] and (doubt := doubt_about_zone(timing["zone"])):
+            warn(f"task {name}: {doubt}")
+    except (InvalidRequest, InvalidValue) as error:
+        raise InvalidConfiguration(f"task {name}: {error}") from None

@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
+import re
 import typing
+from contextlib import suppress
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from orbit.protocol.events.event import decode_result
+from orbit.protocol.json.decoding import unreadable
+from orbit.protocol.json.hints import classes_in, is_model, keys_read
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import register
+from orbit.sdk.submission import check_size
+from orbit.sdk.usercode.changes import first_change
+from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
+from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.results import Unfit, payload_of
 
@@ -21,20 +30,46 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.sdk.runner.handlers import RegisteredHandler
 
+_NAME_OF_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
+
 
 def handler_of(function: Callable[..., Any], name: str, version: str, payload_version: str) -> RegisteredHandler:
-    """Return a task's function in the form that a worker calls. Raises InvalidConfiguration."""
-    return register(_taking_payload(function), name, version, payload_version)
+    """Return a task's function in the form that a worker calls. Raises InvalidConfiguration.
+
+    What may be a mistake, but can also work, causes a RuntimeWarning.
+    """
+    handler = register(_taking_payload(function), name, version, payload_version)
+    if handler.takes_context:
+        second = list(inspect.signature(function).parameters.values())[1]
+        if _hint(function, second.name, Any) is Any and not _NAME_OF_CONTEXT.search(second.name):
+            warn(
+                f"task {name}: {second.name} gets the task's context, because a task has only one payload; put"
+                f" {second.name} into the payload, or annotate it as TaskContext"
+            )
+    with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
+        kind = _result_type(function)
+        if handler.function is not function or not unwritable(kind):  # otherwise `register` has warned
+            _check_result_type(f"task {name}", kind)
+    return dataclasses.replace(handler, ignores_payload=handler.function is not function)
 
 
 def check_payload(name: str, handler: RegisteredHandler, payload: object) -> None:
-    """Raise InvalidRequest if the worker would refuse the payload."""
+    """Raise InvalidRequest if the worker would refuse the payload, and warn if its function would get another one."""
+    check_size(payload)
     try:
-        handler.payload.decode(payload_of(payload))
+        arrived = handler.read(payload_of(payload))
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"payload of {name}: {error}") from None
     except Unfit:
-        pass  # the outbox names the part that has no JSON
+        return  # the outbox names the part that has no JSON
+    if payload is None:
+        return
+    if handler.ignores_payload:
+        change = "the function has no parameter for it" if arrived else None
+    else:
+        change = first_change(payload, arrived, handler.payload.kind, name_keys=not logs_details())
+    if change:
+        warn(f"payload of {name} would arrive changed: {change}")
 
 
 def with_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
@@ -42,7 +77,10 @@ def with_result(function: Callable[..., Any], task_function: Callable[..., Any])
     parameters = [one for one in inspect.signature(function).parameters.values() if one.kind < one.VAR_POSITIONAL]
     if len(parameters) != 3:
         return function
-    kind = _hint(function, parameters[2].name, _hint(task_function, "return", Any))
+    if (kind := _hint(function, parameters[2].name, inspect.Parameter.empty)) is inspect.Parameter.empty:
+        kind = _result_type(task_function)
+    else:
+        _check_result_type(getattr(function, "__qualname__", "on_success"), kind)
 
     @wraps(function)
     def routed(transaction: object, event: Event) -> object:
@@ -56,8 +94,27 @@ def result_decoder(task_function: Callable[..., Any]) -> Callable[[str | None], 
 
     Raises InvalidConfiguration. The function raises msgspec.ValidationError, a ValueError, if the result does not fit.
     """
-    kind = _hint(task_function, "return", Any)
+    kind = _result_type(task_function)
     return lambda text: decode_result(text, kind)
+
+
+def _result_type(task_function: Callable[..., Any]) -> Any:
+    return awaited(_hint(task_function, "return", Any))
+
+
+def _check_result_type(owner: str, kind: Any) -> None:
+    if reason := unwritable(kind) or unreadable(kind) or _lost_field(kind):
+        warn(f"{owner}: a result of this type cannot be stored as JSON and read again ({reason})")
+
+
+def _lost_field(kind: Any) -> str | None:
+    """Name a field that a model needs, but does not find in its own JSON."""
+    models: list[Any] = [one for one in classes_in(kind, inside_models=True) if is_model(one)]
+    for model in models:
+        for name, field in model.model_fields.items():
+            if field.is_required() and (field.exclude or not keys_read(model, name)):
+                return f"{model.__name__} needs {name}, but does not write it where it reads it"
+    return None
 
 
 def _taking_payload(function: Any) -> Callable[..., Any]:
@@ -75,13 +132,9 @@ def _taking_payload(function: Any) -> Callable[..., Any]:
 
 
 def _hint(function: Callable[..., Any], name: str, default: object) -> object:
-    """Resolve only the annotation `name`, because the others may use names that are imported for type checkers only."""
     inner = inspect.unwrap(called(function))
-    if name not in (annotations := inspect.get_annotations(inner)):
-        return default
-    holder = type("Holder", (), {"__annotations__": {name: annotations[name]}})
     try:
-        return typing.get_type_hints(holder, getattr(inner, "__globals__", {}), {})[name]
+        return hint_of(inner, name, default)
     except NameError as error:
         raise InvalidConfiguration(
             f"{inner.__qualname__}: the annotation {error.name} cannot be found; define it above, at the top level"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from types import MappingProxyType
 from typing import Any, Final, TypedDict, cast
@@ -19,7 +20,8 @@ from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_key
 from orbit.protocol.limits import Limits
 from orbit.sdk.errors import InvalidRequest
-from orbit.sdk.submission import task_of
+from orbit.sdk.submission import limit_refused, task_of
+from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
@@ -30,6 +32,9 @@ _LIMITS: Final = Limits()
 _ANY_QUEUE: Final = "0" * 32
 _DEFAULTS: Final = MappingProxyType(
     {name: one for name, one in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
+)
+_TIME_LIMITS: Final = MappingProxyType(
+    {"task_timeout_ms": "timeout_s", "retry.attempt_timeout_ms": "attempt_timeout_s"}
 )
 _decode: Final = msgspec.json.Decoder(SubmitTask).decode
 
@@ -45,9 +50,9 @@ class Options(TypedDict, total=False):
     idempotent: bool
     priority: int
     concurrency_key: str | None
-    timeout_s: float | timedelta
+    timeout_s: float | timedelta | None
     attempt_timeout_s: float | timedelta
-    delay_s: float | timedelta
+    delay_s: float | timedelta | None
     not_before: datetime | None
 
 
@@ -57,8 +62,8 @@ def row_of(
     """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
     given: dict[str, Any] = {**_DEFAULTS, **options}
     queue_id = given.pop("queue_id", None)
-    if unknown := given.keys() - _DEFAULTS.keys():
-        raise TypeError(f"a task in the outbox has no option {min(unknown)!r}")
+    check_names(given, Options.__annotations__)
+    handler, key = plain(handler), plain(key)
     for name, value in (("handler", handler), ("key", key)):
         if not isinstance(cast("object", value), str):
             raise InvalidRequest(f"{name}: must be a str, not {type(value).__name__}")
@@ -70,7 +75,7 @@ def row_of(
         request = convert(text, SubmitTask)
         submission.check(request, document["payload"], _LIMITS)
         if refusal := submission.refusal_if_new(request):
-            raise refusal
+            raise limit_refused(_TIME_LIMITS[refusal.path]) if refusal.path in _TIME_LIMITS else refusal
     except InvalidJSON as error:
         raise InvalidRequest(f"payload: {error.reason}") from None
     except InvalidValue as error:
@@ -88,6 +93,12 @@ def row_of(
         "priority": request.priority,
         "trace": None if trace is None else trace.text,
     }
+
+
+def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:
+    """Raise TypeError for an option that is not known."""
+    if unknown := given.keys() - known.keys():
+        raise TypeError(f"a task has no option {min(unknown)!r}; the options are {', '.join(sorted(known))}")
 
 
 def task_in(request: str | bytes, queue_id: str) -> SubmitTask:

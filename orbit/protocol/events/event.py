@@ -11,15 +11,13 @@ import hashlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from decimal import Decimal
 from enum import Enum
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Self, TypeVar, overload
 
-import msgspec
-
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
+from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.json.members import read_flag
 from orbit.protocol.json.strict import Number, Value, as_int
 from orbit.protocol.json.values import (
@@ -181,8 +179,10 @@ class Event:
     def result_as(self, kind: Any) -> Any:
         """Decode the result into a dataclass, a Pydantic model, `dict`, or any other type that msgspec supports.
 
-        Numbers are exact: a fraction becomes a Decimal unless the type asks for a float. No result is None, which
-        `kind` has to allow. Raises msgspec.ValidationError, a ValueError that names the part that does not fit.
+        Numbers are exact: a fraction becomes a Decimal unless the type asks for a float. In a payload, such a Decimal
+        is a number again. No result is None, which `kind` has to allow.
+
+        Raises msgspec.ValidationError, a ValueError that names the part that does not fit.
         """
         return decode_result(self.result, kind)
 
@@ -195,16 +195,7 @@ class Event:
 
 def decode_result(text: str | None, kind: Any) -> Any:
     """Decode the JSON of a result as `Event.result_as` does."""
-    try:
-        return msgspec.json.Decoder(kind, float_hook=Decimal, dec_hook=_model).decode(text or "null")
-    except msgspec.ValidationError as error:
-        if ValueError in type(error).__mro__:
-            raise
-        raise _ValidationError(*error.args) from error.__cause__
-
-
-class _ValidationError(msgspec.ValidationError, ValueError):
-    """For older versions of msgspec, whose own is no ValueError."""
+    return Decoder(kind, exact=True).decode(text or "null")
 
 
 def _added(data: dict[str, Value], name: str, parse: Callable[[object, str], T]) -> T | None:
@@ -213,11 +204,6 @@ def _added(data: dict[str, Value], name: str, parse: Callable[[object, str], T])
         return parse(data[name], f"event.{name}") if name in data else None
     except InvalidValue:
         return None
-
-
-def _model(kind: Any, value: object) -> object:
-    # Not `model_validate_json`, which reads numbers as floats.
-    return kind.model_validate(value) if hasattr(kind, "model_validate") else value
 
 
 def _rule(data: dict[str, Value]) -> Rule:

@@ -10,7 +10,6 @@ import inspect
 import re
 import threading
 import time
-import typing
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -20,14 +19,19 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
+from orbit.protocol.json.decoding import Decoder, unreadable
 from orbit.protocol.json.strict import Value
 from orbit.protocol.session.frame import parse_code
 from orbit.protocol.worker.frames import Capability
 from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.usercode.definitions import awaited, hints_of, unwritable, warn
 from orbit.sdk.usercode.functions import called, yields
 
 SHAPE: Final = "a handler takes (payload) or (payload, context)"
-TYPES: Final = "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct or msgspec.Raw"
+TYPES: Final = (
+    "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a Pydantic model, a msgspec.Struct or"
+    " msgspec.Raw"
+)
 _MISSING: Final = re.compile(r"Object missing required field `([^`]+)`")
 
 
@@ -168,23 +172,32 @@ class RegisteredHandler:
     """A handler's function, and how to call it.
 
     `is_async` says whether to call it in the event loop. Others are called in a thread, because a decorator around an
-    async function may also run it to its end.
+    async function may also run it to its end. `default` is that of the payload's parameter. `ignores_payload` says that
+    `function` wraps one without parameters.
     """
 
     capability: Capability
     function: Callable[..., Any]
     is_async: bool
     takes_context: bool
-    payload: msgspec.json.Decoder[Any] = field(repr=False, compare=False)
+    payload: Decoder = field(repr=False, compare=False)
+    default: object = field(default=inspect.Parameter.empty, repr=False, compare=False)
+    ignores_payload: bool = False
 
     def __str__(self) -> str:
         of = self.capability
         return f"{of.handler}@{of.handler_version}"
 
+    def read(self, text: bytes) -> Any:
+        """Return what the function gets for a payload's JSON, where null means none. Raises msgspec.ValidationError."""
+        if text == b"null" and self.default is not inspect.Parameter.empty:
+            return self.default
+        return self.payload.decode(text)
+
     def arguments(self, payload: Value, context: TaskContext) -> tuple[Any, ...]:
         """Return the arguments for the call with this payload. Raises InvalidPayload."""
         try:
-            read = self.payload.decode(strict.canonical(payload))
+            read = self.read(strict.canonical(payload))
         except msgspec.ValidationError as error:
             # The message is like "Expected `str`, got `int` - at `$.text`". Only the path never contains payload data.
             reason, _, path = str(error).rpartition(" - at `$")
@@ -211,12 +224,17 @@ def register(function: AnyHandler, handler: str, version: str, payload_version: 
     parameters = _parameters(function, handler)
     hints = _hints(called(function), handler)
     takes_context = _takes_context(parameters, hints, handler)
+    payload = _decoder(hints.get(parameters[0].name, Any), handler)
+    # Only a warning, because the function may never return such a value, or one of a subclass that has JSON.
+    if reason := unwritable(awaited(hints.get("return", Any))):
+        warn(f"handler {handler}: its result cannot be stored as JSON ({reason}), so the task would need a review")
     return RegisteredHandler(
         capability=capability,
         function=function,
         is_async=inspect.iscoroutinefunction(called(function)),
         takes_context=takes_context,
-        payload=_decoder(hints.get(parameters[0].name, Any), handler),
+        payload=payload,
+        default=parameters[0].default,
     )
 
 
@@ -235,7 +253,7 @@ def _parameters(function: Callable[..., Any], handler: str) -> list[inspect.Para
 
 def _hints(function: Callable[..., Any], handler: str) -> dict[str, Any]:
     try:
-        return typing.get_type_hints(function)
+        return hints_of(function)
     except NameError as error:
         raise InvalidConfiguration(
             f"handler {handler}: the annotation {error.name} cannot be found; define it at the module's top level, "
@@ -261,31 +279,9 @@ def _takes_context(parameters: list[inspect.Parameter], hints: dict[str, Any], h
     return True
 
 
-def _decoder(hint: Any, handler: str) -> msgspec.json.Decoder[Any]:
-    if hint is object:
-        hint = Any
-    try:
-        information = msgspec.inspect.type_info(hint)
-        unreadable = _unreadable(information, set())
-        if unreadable is None:
-            return msgspec.json.Decoder(hint)
-    except TypeError as error:
-        unreadable = str(error)
-    raise InvalidConfiguration(
-        f"handler {handler}: the payload's type cannot be read from JSON ({unreadable}); {TYPES}"
-    )
-
-
-def _unreadable(information: Any, seen: set[int]) -> str | None:
-    """Return the first class in a type that cannot be read from JSON, or None."""
-    if isinstance(information, msgspec.inspect.CustomType):
-        return f"{information.cls.__name__} is no type of data"
-    if id(information) in seen or not isinstance(information, msgspec.inspect.Type | msgspec.inspect.Field):
-        return None
-    seen.add(id(information))
-    for name in information.__struct_fields__:
-        value = getattr(information, name)
-        for part in value if isinstance(value, tuple) else (value,):
-            if (found := _unreadable(part, seen)) is not None:
-                return found
-    return None
+def _decoder(hint: Any, handler: str) -> Decoder:
+    if reason := unreadable(hint):
+        raise InvalidConfiguration(
+            f"handler {handler}: the payload's type cannot be read from JSON ({reason}); {TYPES}"
+        )
+    return Decoder(Any if hint is object else hint)

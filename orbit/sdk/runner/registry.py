@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from numbers import Real
+from typing import TYPE_CHECKING, cast
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.sdk.errors import InvalidConfiguration
@@ -25,6 +26,8 @@ class Registry:
 
     def set_concurrency(self, most: int) -> None:
         """Raises InvalidConfiguration."""
+        if not isinstance(cast("object", most), Real):
+            raise InvalidConfiguration(f"concurrency: must be an int, such as 8, not {type(most).__name__}")
         if not 1 <= most <= CAPACITY_MAX:
             raise InvalidConfiguration(f"concurrency: from 1 to {CAPACITY_MAX}")
         self.concurrency = most

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dis
 import os
 import traceback
 from collections.abc import Callable, Mapping
+from types import FrameType
 from typing import Any, Final
 
 from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, members, traceback_of
@@ -17,9 +19,11 @@ __all__ = [
     "class_name",
     "details",
     "is_a",
+    "is_ours",
     "line_of",
     "logs_details",
     "members",
+    "own_text",
     "traceback_text",
     "wants_details",
 ]
@@ -49,6 +53,25 @@ def details(error: BaseException) -> dict[str, Any]:
         return {}
     message = _written(lambda: str(error), "<the exception cannot be turned into text>")
     return {"error_message": _printable(message), "traceback": traceback_text(error), "exc_info": error}
+
+
+def is_ours(frame: FrameType) -> bool:
+    """Whether a frame runs code of this project."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0] in {"orbit", "receiver"}
+
+
+def own_text(error: BaseException) -> str | None:
+    """Return the text of an exception that a `raise` in this project has made, or else None.
+
+    We write such texts for the user. That of any other exception may contain data, also if a library raised it for us.
+    """
+    last = traceback_of(error)
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    if last is None or not is_ours(last.tb_frame):
+        return None
+    raised = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+    return _printable(_written(lambda: str(error), "")) if raised else None
 
 
 def traceback_text(error: BaseException) -> str:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from types import MethodType
 
-from orbit.sdk.usercode.exceptions import class_name, line_of, logs_details, traceback_text
+from orbit.sdk.usercode.exceptions import class_name, line_of, logs_details, own_text, traceback_text
 
 
 class NotFound(Exception):
@@ -46,6 +46,7 @@ def load_named(name: str) -> object:
     """Import an object, also from the current folder. Raises NotFound.
 
     The module runs its own code and can do anything. If it raises an exception, the message has the class and the line.
+    It has the text too if the exception is one of ours.
     """
     module_name, _, path = name.partition(":")
     if not module_name or not path:
@@ -73,4 +74,5 @@ def _not_imported(module_name: str, error: Exception) -> NotFound:
         return NotFound(f"cannot be imported: {problem}", None if itself else error)
     # The traceback of a SyntaxError has no line of the module.
     line = f"{error.filename}:{error.lineno}" if isinstance(error, SyntaxError) and error.filename else line_of(error)
-    return NotFound(f"cannot be imported: {class_name(error)} at {line}", error)
+    said = f": {text}" if (text := own_text(error)) else ""
+    return NotFound(f"cannot be imported: {class_name(error)} at {line}{said}", error)

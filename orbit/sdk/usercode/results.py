@@ -1,30 +1,27 @@
 """Write a payload, or what a handler returned, as JSON. Nothing is changed silently: what has no JSON is refused.
 
-msgspec writes null for NaN, and refuses subclasses of float, int and str such as `numpy.float64`. It also
-refuses the keys True, False and None, which `json.dumps` writes as "true", "false" and "null".
+msgspec writes most values. `standins` gives it those of other classes, Pydantic writes its models, and `amend` corrects
+the outcome. msgspec refuses the keys True, False and None, which `json.dumps` writes as "true", "false" and "null".
 """
 
 from __future__ import annotations
 
-import dataclasses
 import json
-import math
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
 
 from orbit.protocol.json import strict
+from orbit.protocol.json.hints import fields_of, is_model
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX, RESULT_DEPTH_MAX, check_numbers, result_text
+from orbit.sdk.usercode.amend import amended
 from orbit.sdk.usercode.exceptions import class_name
+from orbit.sdk.usercode.standins import plain
 
-_BASES: Final[Mapping[type, Callable[[Any], object]]] = MappingProxyType(
-    {float: float.__float__, int: int.__int__, str: str.__str__}
-)
 _CONVERTED_KEY: Final = re.compile(rb'"(?:true|false|null)":')
 _KEY_SHOWN_MAX: Final = 64
 
@@ -56,9 +53,9 @@ def text_of(value: object, limits: Limits) -> str | None:
     if value is None:
         return None
     try:
-        data = written(value)
+        data = _encoded(value)
         if len(data) <= RESULT_BYTES_MAX:
-            return _checked(_finite_only(value, data), limits)
+            return _checked(amended(value, data), limits)
     except BaseException:  # noqa: BLE001 - the user's object can run any code while it is read
         data = None
     # Raised here, because the exceptions above contain the value.
@@ -68,7 +65,7 @@ def text_of(value: object, limits: Limits) -> str | None:
 
 
 def _json(value: object) -> bytes:
-    data = _finite_only(value, written(value))
+    data = written(value)
     if _CONVERTED_KEY.search(data):
         # True and "true" have become the same key, if a dict has both. The strict parser refuses that.
         strict.parse(data, max_bytes=len(data))
@@ -76,15 +73,19 @@ def _json(value: object) -> bytes:
 
 
 def written(value: object) -> bytes:
-    """Return the JSON of a value without the checks of `payload_of`. Raises what msgspec raises."""
-    return msgspec.json.encode(value, enc_hook=_base)
+    """Return the JSON of a value without the check of its keys. Raises TypeError, ValueError and others."""
+    return amended(value, _encoded(value))
 
 
-def _finite_only(value: object, data: bytes) -> bytes:
-    """Return the JSON of a value, unless msgspec has written null for a number."""
-    if b"null" in data and not _finite(msgspec.to_builtins(value, enc_hook=_base_or_raw)):
-        raise ValueError
-    return data
+def size_of(value: object) -> int:
+    """Return about how many bytes the JSON of a value has, or 0 if it has none. It needs no more memory than that."""
+    with suppress(BaseException):  # `payload_of` says what is wrong
+        return len(_encoded(value))
+    return 0
+
+
+def _encoded(value: object) -> bytes:
+    return msgspec.json.encode(value, enc_hook=_writable)
 
 
 def _checked(data: bytes, limits: Limits) -> str:
@@ -94,27 +95,16 @@ def _checked(data: bytes, limits: Limits) -> str:
     return text
 
 
-def _base(value: object) -> object:
-    """Convert a key to its text, or an instance of a subclass to its built-in class without running its code."""
+def _writable(value: Any) -> object:
+    """Convert what msgspec cannot write itself."""
     if value is None or type(value) is bool:
         return msgspec.json.encode(value).decode()  # msgspec only asks for these as keys
-    for kind, convert in _BASES.items():
-        if issubclass(type(value), kind):
-            return convert(value)
-    raise TypeError
-
-
-def _base_or_raw(value: object) -> object:
-    return 0 if type(value) is msgspec.Raw else _base(value)
-
-
-def _finite(value: Any) -> bool:
-    """Whether a value of built-in classes has no NaN and no infinity."""
-    if isinstance(value, float):
-        return math.isfinite(value)
-    if isinstance(value, dict):
-        return all(map(_finite, value.values()))
-    return not isinstance(value, list | tuple) or all(map(_finite, value))
+    if is_model(type(value)):
+        # `round_trip` leaves out computed fields, which a model may refuse as its input.
+        return msgspec.Raw(value.model_dump_json(by_alias=True, round_trip=True).encode())
+    if (meant := plain(value)) is value:
+        raise TypeError
+    return meant
 
 
 def _unfit_part(value: object, check: Callable[[object], object], *, name_keys: bool = False) -> str:
@@ -140,7 +130,7 @@ def _fits(part: object, check: Callable[[object], object]) -> bool:
     return True
 
 
-def _member(number: int, key: object) -> str:
+def step_to(number: int, key: object) -> str:
     """Return the step to a member of a dict: its key if that is a short text, or else its number."""
     if not isinstance(key, str) or len(name := str.__str__(key)) > _KEY_SHOWN_MAX:
         return f"[member {number}]"
@@ -152,15 +142,8 @@ def _parts(value: Any, name_keys: bool) -> Iterable[tuple[str, object]]:
     kind = type(value)
     if issubclass(kind, dict):
         return [
-            (_member(number, key if name_keys else None), part) for number, (key, part) in enumerate(value.items(), 1)
+            (step_to(number, key if name_keys else None), part) for number, (key, part) in enumerate(value.items(), 1)
         ]
     if issubclass(kind, list | tuple | set | frozenset):
         return [(f"[{number}]", part) for number, part in enumerate(value)]
-    names: Iterable[str] = ()
-    if issubclass(kind, msgspec.Struct):
-        names = kind.__struct_fields__
-    elif dataclasses.is_dataclass(kind):
-        names = [one.name for one in dataclasses.fields(kind)]
-    elif hasattr(kind, "__attrs_attrs__"):
-        names = [one.name for one in kind.__attrs_attrs__]
-    return [(f".{name}", getattr(value, name)) for name in names]
+    return [(f".{name}", getattr(value, name)) for name in fields_of(kind) or ()]

@@ -33,3 +33,22 @@ def test_the_whole_traceback_is_shown_on_request_and_at_a_terminal(said, monkeyp
         monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     text = said()
     assert all(part in text for part in ("line 5", "line 2", "'private'"))
+
+
+@pytest.mark.parametrize(
+    ("code", "part", "shown"),
+    [
+        ("App(concurrency=0)", "concurrency: from 1", True),
+        ("App().task('a', max_retries=3)(print_it)", "max_retries", True),
+        ("App().task('a', priority=10)(print_it)", "priority", True),
+        ("raise ValueError('private')", "private", False),
+        ("App().task('a', every_s=5, payload={'x': 1})(typed)", "private", False),
+    ],
+)
+def test_only_our_own_errors_keep_their_text(said, tmp_path, code, part, shown):
+    (tmp_path / "broken_shop.py").write_text(
+        "import dataclasses\nfrom receiver import App\ndef print_it(payload): ...\n"
+        "@dataclasses.dataclass\nclass Order:\n    def __post_init__(self): raise KeyError('private')\n"
+        f"def typed(order: Order): ...\n{code}\n"
+    )
+    assert (part in said()) is shown

@@ -1,0 +1,200 @@
+"""Compare a payload with what its function would get, and name the first part that differs.
+
+A conversion that the function's type asks for is no change: a dict for a dataclass, a text for a datetime, or what a
+validator makes of its input. Nor is a list for a tuple, or a dict for a dataclass, because JSON has nothing else.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import msgspec
+
+from orbit.protocol.json.hints import alternatives, field_hints, fields_of, is_model, keys_read, time_class
+from orbit.sdk.usercode.exceptions import class_name
+from orbit.sdk.usercode.results import payload_of, step_to
+from orbit.sdk.usercode.standins import plain
+
+
+class _Place(NamedTuple):
+    """Where two values are compared. `converted` says that code of the receiving type has had its say above."""
+
+    path: str
+    hints: list[Any]
+    converted: bool
+    name_keys: bool
+
+    def below(self, step: str, field: object = None) -> _Place:
+        """Return the place of an item or member. It may have any type that one of the alternatives gives it."""
+        hints: list[Any] = []
+        for hint in self.hints:
+            kind = typing.get_origin(hint) or hint
+            if isinstance(kind, type) and (fields := field_hints(kind)):
+                hints += [list(fields.values())[field]] if _is_index(field, fields) else [fields.get(field, Any)]  # type: ignore[call-overload]
+            elif arguments := [one for one in typing.get_args(hint) if one is not ...]:
+                hints.append(arguments[field] if kind is tuple and _is_index(field, arguments) else arguments[-1])  # type: ignore[call-overload]
+        return self._replace(path=self.path + step, hints=[one for hint in hints for one in alternatives(hint)])
+
+    def declares(self, value: object) -> bool:
+        kinds = [typing.get_origin(one) or one for one in self.hints]
+        return any(one is type(value) or (one is typing.Literal and type(value) in (str, int)) for one in kinds)
+
+    def is_open(self) -> bool:
+        """Whether the type says nothing here, so that the function gets plain JSON."""
+        return not self.hints or any(one in (Any, object) or isinstance(one, typing.TypeVar) for one in self.hints)
+
+
+def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> str | None:
+    """Return a part of a sentence about the first change, or None. It has no values, and keys only if `name_keys`."""
+    with suppress(Exception):  # a shortcut for plain JSON that its type keeps whole; anything else is looked at below
+        if given == arrived or given == msgspec.to_builtins(arrived):
+            return None
+    return next(_changes(given, arrived, _Place("$", alternatives(hint), False, name_keys)), None)
+
+
+def _is_index(field: object, parts: typing.Sized) -> bool:
+    return isinstance(field, int) and field < len(parts)
+
+
+def _equal(given: object, arrived: object) -> bool:
+    try:
+        return bool(given == arrived)
+    except Exception:  # noqa: BLE001 - such as an array in a model; what cannot be compared is not reported
+        return True
+
+
+def _changes(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    if _equal(given, arrived) or isinstance(given, msgspec.Raw) or isinstance(arrived, msgspec.Raw):
+        return
+    if type(given) is not type(arrived) and fields_of(type(given)) and fields_of(type(arrived)):
+        yield from _of_members(given, arrived, place)
+        if isinstance(given, type(arrived)) or place.declares(given):
+            yield _as_other_class(given, arrived, place)
+    elif _is_root(given) or _is_root(arrived):
+        inner = place.below("", "root") if _is_root(arrived) else place
+        inner = inner._replace(converted=place.converted or not _is_root(given))
+        yield from _changes(*(one.root if _is_root(one) else one for one in (given, arrived)), inner)
+    elif _has_members(given := plain(given)) and _has_members(arrived):
+        yield from _of_members(given, arrived, place)
+    elif isinstance(given, list | tuple) and isinstance(arrived, list | tuple) and len(given) == len(arrived):
+        for number, pair in enumerate(zip(given, arrived, strict=True)):
+            if not _equal(*pair):
+                yield from _changes(*pair, place.below(f"[{number}]", number))
+    elif isinstance(given, set | frozenset) and isinstance(arrived, set | frozenset):
+        yield from _of_set(given, arrived, place)
+    elif not place.converted and not _is_same(given, arrived):
+        if type(given) is type(arrived) or (_is_number(given) and _is_number(arrived)):
+            yield f"{place.path} arrives with another value"
+        elif place.is_open() or (place.declares(given) and not isinstance(given, list | tuple | dict)):
+            yield _as_other_class(given, arrived, place)
+
+
+def _as_other_class(given: object, arrived: object, place: _Place) -> str:
+    return f"the {class_name(given)} at {place.path} arrives as {class_name(arrived)}"
+
+
+def _is_root(value: object) -> bool:
+    return bool(getattr(type(value), "__pydantic_root_model__", False))
+
+
+def _has_members(value: object) -> bool:
+    return isinstance(value, dict) or fields_of(type(value)) is not None
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float | Decimal)
+
+
+def _is_same(given: Any, arrived: Any) -> bool:
+    if _is_number(given) and _is_number(arrived):
+        return given == arrived or Decimal(str(given)) == Decimal(str(arrived))  # by its digits, 0.1 is Decimal("0.1")
+    if type(given) is type(arrived) and time_class(type(given)) and getattr(given, "tzinfo", None):
+        # In the hour that a zone repeats, Python takes no datetime as equal to one of another zone.
+        return bool(given.isoformat() == arrived.isoformat())
+    return _equal(given, arrived)
+
+
+def _of_set(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    """Pair the items by their JSON."""
+    by_text = {payload_of(one): one for one in arrived}
+    for one in given - arrived:
+        if (text := payload_of(one)) in by_text:
+            yield from _changes(one, by_text[text], place.below("[...]"))
+        elif not place.converted and (place.below("").declares(one) or _is_number(one)):
+            yield f"{place.path} arrives with other items"
+
+
+def _members(value: Any, *, by_name: bool) -> Mapping[Any, Any]:
+    if isinstance(value, dict):
+        return dict(dict.items(value))
+    kind = type(value)
+    members = {
+        name if by_name else (keys_read(kind, name) or [key])[0] if is_model(kind) else key: part
+        for name, key in (fields_of(kind) or {}).items()
+        if (part := getattr(value, name, msgspec.UNSET)) is not msgspec.UNSET
+    }
+    return members | ((value.model_extra or {}) if is_model(kind) else {})
+
+
+def _of_members(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    kind = type(arrived)
+    if isinstance(arrived, dict):
+        yield from _of_dict(_members(given, by_name=False), arrived, place)
+        return
+    own = isinstance(given, kind)
+    fields, members = fields_of(kind) or {}, _members(arrived, by_name=True)
+    names = {key: name for name, key in fields.items()}
+    if own:
+        names = {name: name for name in fields}
+    elif is_model(kind):
+        names = {key: name for name in fields for key in keys_read(kind, name)}
+    has_code = is_model(kind) or hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
+    place = place._replace(hints=[kind], converted=(has_code and not own) or place.converted)
+    for number, (key, part) in enumerate(_members(given, by_name=own).items(), 1):
+        name = names.get(key, None if key in fields else key)
+        if name not in members:
+            if own or not _takes_unknown(kind, key):
+                yield f"{place.path}{step_to(number, key if place.name_keys else None)} is dropped, {_why(kind)}"
+        elif not _equal(part, members[name]):
+            yield from _changes(part, members[name], place.below(f".{name}" if name in fields else "[...]", name))
+
+
+def _why(kind: type) -> str:
+    return f"because {kind.__name__} does not read it"
+
+
+def _takes_unknown(kind: Any, key: object) -> bool:
+    """Whether a class may have used a key that is none of its fields, or says itself that it ignores such keys."""
+    if issubclass(kind, msgspec.Struct):
+        return bool(key == kind.__struct_config__.tag_field)
+    if not is_model(kind):
+        return False
+    aliases = [one.validation_alias for one in kind.model_fields.values()]
+    return (
+        kind.model_config.get("extra") == "ignore"
+        or key in kind.model_computed_fields
+        or any(one.info.mode != "after" for one in kind.__pydantic_decorators__.model_validators.values())
+        or any(
+            getattr(one, "path", [None])[0] == key for alias in aliases for one in getattr(alias, "choices", [alias])
+        )
+    )
+
+
+def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: _Place) -> Iterator[str]:
+    key_hints = [one for hint in place.hints for key in typing.get_args(hint)[:1] for one in alternatives(key)]
+    if len(given) == len(arrived) and given.keys() != arrived.keys():  # the keys were converted, and kept their order
+        for key, other in zip(given, arrived, strict=True):
+            for change in _changes(key, other, place._replace(hints=key_hints)):
+                yield f"as a key, {change}"
+        arrived = dict(zip(given, arrived.values(), strict=True))
+    for number, (key, part) in enumerate(given.items(), 1):
+        step = step_to(number, key if place.name_keys else None)
+        if key in arrived:
+            if not _equal(part, arrived[key]):
+                yield from _changes(part, arrived[key], place.below(step, key if isinstance(key, str) else None))
+        elif not place.converted:
+            yield f"{place.path}{step} is dropped, because the type does not have it"

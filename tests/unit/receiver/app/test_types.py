@@ -1,0 +1,448 @@
+"""What is submitted is what the task, its result function and the next task get, or the call says why not."""
+
+import dataclasses
+import enum
+import itertools
+import random
+import tracemalloc
+import warnings
+from collections.abc import Awaitable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Annotated, Any, Literal, TypedDict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+from pydantic import AliasPath, BaseModel, Field
+
+from orbit.protocol.json import strict
+from orbit.protocol.json.fractions import read_fraction, was_number
+from orbit.protocol.limits import Limits
+from orbit.sdk import InvalidConfiguration, InvalidRequest, TaskContext, WorkerRunner
+from orbit.sdk.runner.handlers import InvalidPayload
+from orbit.sdk.runner.outcome import returned
+from orbit.sdk.usercode.results import payload_of
+from receiver import App
+from receiver.app.signatures import result_decoder, with_result
+from receiver.outbox.request import task_in
+from receiver.testing import make_event
+
+CONTEXT = TaskContext(task_id="a" * 32, attempt_id="b" * 32, attempt_number=1, max_attempts=1, deadline=0.0)
+NOON = datetime(2026, 1, 2, 12, tzinfo=UTC)
+
+
+def echo(kind, result=Any, **options):
+    def function(payload):
+        return payload
+
+    function.__annotations__ = {"payload": kind, "return": result}
+    return App().task("echo", **options)(function)
+
+
+def request(task, payload=None, **options):
+    """Return what the task's INSERT would store."""
+    values = task.statement(payload, key="k", **options).compile().params
+    return task_in(bytes.fromhex(values["request_hex"]), "")
+
+
+def run(task, payload=None):
+    text = bytes(request(task, payload).payload)
+    return task.handler.function(*task.handler.arguments(strict.parse(text, max_bytes=len(text)), CONTEXT))
+
+
+def succeeded(task, value):
+    """Return what on_success gets if the task returns `value`."""
+    text = returned(value, Limits()).result
+    event = make_event(None if text is None else msgspec.Raw(text.encode()))
+    return with_result(lambda tx, event, result: result, task.__wrapped__)(None, event)
+
+
+@dataclass
+class Charge:
+    cents: int
+    currency: str = "EUR"
+
+
+@dataclass
+class Refund(Charge):
+    reason: str = ""
+
+
+@dataclass
+class Doubling:
+    n: int
+
+    def __post_init__(self):
+        self.n *= 2
+
+
+class Typed(TypedDict):
+    id: str
+
+
+class Tagged(msgspec.Struct, tag=True, rename="camel"):
+    user_id: int
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+    full_name: str = Field(alias="fullName")
+
+    @pydantic.field_validator("full_name")
+    @classmethod
+    def stripped(cls, name):
+        if not name.strip():
+            raise ValueError("is blank")
+        return name.strip()
+
+
+class Dog(BaseModel):
+    kind: Literal["dog"] = "dog"
+    toys: dict[str, int] = {}
+
+
+class Aliases(BaseModel, strict=True, extra="forbid"):
+    read: datetime = Field(validation_alias="in")
+    written: tuple[float, Decimal] = Field(serialization_alias="out")
+
+    @pydantic.computed_field
+    def year(self) -> int:
+        return self.read.year
+
+
+class Login(BaseModel):
+    password: pydantic.SecretStr
+
+
+class Tolerant(BaseModel, extra="ignore"):
+    a: int
+
+
+class Open(BaseModel, extra="allow"):
+    data: Any = None
+
+
+class Legacy(BaseModel):
+    new: int
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def renamed(cls, data):
+        return {"new": data["old"]}
+
+
+@dataclass
+class Home:
+    pet: Cat | Dog
+    since: date
+
+
+class Kennel(msgspec.Struct):
+    dogs: list[Dog]
+
+
+CAT = Cat(fullName="Tom")
+
+
+def test_a_number_from_a_result_is_a_number_in_the_next_task():
+    result = succeeded(echo(Any), {"price": 2.5, "count": 3})
+    assert type(result["price"]) is Decimal  # drivers and encoders go by the exact class
+    order = run(echo(Any), result)
+    assert order["price"] * order["count"] == 7.5
+    assert run(echo(Open), Open(data=result)).data == {"price": 2.5, "count": 3}
+    assert payload_of([result["price"], Decimal("2.5")]) == b'[2.5,"2.5"]'
+
+
+def test_numbers_are_remembered_while_they_are_used_and_no_longer():
+    kept = read_fraction("0.5")
+    tracemalloc.start()
+    try:
+        for _ in range(30_000):
+            read_fraction("1.5")
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert was_number(kept)
+    assert used < 1_500_000
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "part"),
+    [
+        (Charge, {"cents": 100, "curency": "JPY"}, "$.curency"),
+        (list[Charge], [Charge(1), Refund(1, reason="late")], "$[1].reason"),
+        (Typed, {"id": "a", "more": 1}, "$.more"),
+        (Tagged, {"userId": 1, "user_id": 2}, "$.user_id"),
+        (dict[str, Dog], {"a": {"toy": {}}}, "$.a.toy"),
+        (Home, {"pet": {"fullName": "a", "age": 3}, "since": "2026-01-02"}, "$.pet.age"),
+        (Any, {"price": Decimal("2.5")}, "Decimal at $.price"),
+        (dict, {"at": NOON}, "datetime at $.at"),
+        (Any, {1: "a"}, "key"),
+        (Any, [{1, 2}], "set at $[0]"),
+        (Any, Charge(Colour.RED), "Colour at $.cents"),
+        (list[float], [2**60 + 1], "$[0]"),
+        (Doubling, Doubling(1), "$.n"),
+        (Login, Login(password="private"), "$.password"),
+    ],
+)
+def test_a_payload_that_would_arrive_changed_is_named_at_the_callers_line(kind, payload, part):
+    with pytest.warns(RuntimeWarning, match="changed") as caught:
+        request(echo(kind), payload)
+    assert (len(caught), caught[0].filename) == (1, __file__)
+    assert part in str(caught[0].message)
+    assert "private" not in str(caught[0].message)
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "arrives"),
+    [
+        (Charge, {"cents": 1}, Charge(1)),
+        (Any, Charge(1), {"cents": 1, "currency": "EUR"}),
+        (Any, {"a": (1, (2,))}, {"a": [1, [2]]}),
+        (list[float], (3,), [3.0]),
+        (list[int], {1}, [1]),
+        (set[int], [1, 1], {1}),
+        (datetime, "2026-01-02T12:00:00+00:00", NOON),
+        (
+            datetime,
+            datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
+            NOON.replace(2026, 10, 25, 1, 30),
+        ),
+        (Typed, {"id": UUID(int=0)}, {"id": str(UUID(int=0))}),
+        (dict[int, Colour], {"1": "red"}, {1: Colour.RED}),
+        (Decimal, 0.1, Decimal("0.1")),
+        (Tagged, {"type": "Tagged", "userId": 1}, Tagged(1)),
+        (Doubling, {"n": 1}, Doubling(1)),
+        (Cat, {"fullName": " Tom "}, CAT),
+        (dict, CAT, {"kind": "cat", "fullName": "Tom"}),
+        (Tolerant, {"a": "1", "b": 2}, Tolerant(a=1)),
+        (Legacy, {"old": 1}, Legacy(old=1)),
+        (Open, {"more": (1,)}, Open(more=[1])),
+        (pydantic.RootModel[list[int]], ["1"], pydantic.RootModel[list[int]]([1])),
+    ],
+)
+def test_an_ordinary_conversion_gives_no_warning(kind, payload, arrives):
+    assert run(echo(kind), payload) == arrives  # any warning fails a test
+
+
+def test_a_payload_for_a_function_without_parameters_gives_a_warning():
+    with pytest.warns(RuntimeWarning, match="no parameter"):
+        request(App().task("a")(lambda: None), {"days": 3})
+
+
+def test_without_a_payload_the_parameter_has_its_default():
+    def cleanup(days: int = 30):
+        return days
+
+    task = App().task("cleanup", every_s=60)(cleanup)
+    assert (run(task), run(task, 0)) == (30, 0)
+    assert task.handler.arguments(task.schedule["payload"], CONTEXT) == (30,)
+
+
+def test_a_second_parameter_that_does_not_look_like_a_context_is_named_at_the_definition():
+    def annotated(user_id, notify: bool): ...
+
+    with pytest.raises(InvalidConfiguration, match="notify"):
+        App().task("a")(annotated)
+    with pytest.warns(RuntimeWarning, match="notify") as caught:
+        App().task("a")(lambda user_id, notify: None)
+    assert caught[0].filename == __file__
+    App().task("a")(lambda user_id, ctx: None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Cat, CAT),
+        (Cat | None, None),
+        (dict[str, list[Cat]], {"a": [CAT]}),
+        (list[Cat | Dog | int], [CAT, Dog(), 1]),
+        (Annotated[Cat | Dog, Field(discriminator="kind")], Dog()),
+        (Home, Home(CAT, NOON.date())),
+        (Kennel, Kennel([Dog(toys={"ball": 1})])),
+        (Aliases, Aliases(**{"in": NOON, "written": (0.1, Decimal("0.10"))})),
+    ],
+)
+def test_a_model_is_a_payload_and_a_result(kind, value):
+    task = echo(kind, kind)
+    assert run(task, value) == succeeded(task, value) == value
+    assert result_decoder(task.__wrapped__)(returned(value, Limits()).result) == value
+
+
+def test_a_models_validator_refuses_at_the_call_and_at_the_worker_without_data():
+    with pytest.raises(InvalidRequest, match=r"is blank.*\$\[\d\]\.fullName"):
+        request(echo(list[Cat]), [{"fullName": " "}])
+    with pytest.raises(InvalidPayload) as caught:
+        echo(Dog).handler.arguments({"toys": {"private": " - at `$private"}}, CONTEXT)
+    assert caught.value.at == "$.toys[...]"
+
+
+class Stream(BaseModel):
+    items: Iterable[int]
+
+
+@pytest.mark.parametrize("make", [lambda: Open(data=[float("nan")]), lambda: Stream(items=iter([1]))])
+def test_what_a_model_would_lose_is_refused(make):
+    with pytest.raises(InvalidRequest, match="cannot be written"):
+        request(echo(Any), make())
+
+
+class Stranger: ...
+
+
+class Deep(BaseModel):
+    a: int = Field(validation_alias=AliasPath("x", 0))
+
+
+@pytest.mark.parametrize(("kind", "part"), [(list[Stranger], "Stranger"), (Charge | Doubling, "union"), (Deep, "Deep")])
+def test_a_result_type_that_cannot_be_stored_or_read_is_named_once_at_the_definition(kind, part):
+    with pytest.warns(RuntimeWarning, match=part) as caught:
+        echo(Any, kind)
+    assert (len(caught), caught[0].filename) == (1, __file__)
+
+
+def test_a_plain_runner_names_a_result_type_that_cannot_be_stored():
+    def handler(payload) -> Stranger: ...
+
+    with pytest.warns(RuntimeWarning, match="Stranger"):
+        WorkerRunner().handler("a")(handler)
+
+
+@pytest.mark.parametrize("kind", [None, object, "OnlyForTypeCheckers", Awaitable[Charge], Literal["a"], Typed])
+def test_other_result_types_pass(kind):
+    assert run(echo(Any, kind), 1) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "said"),
+    [
+        ({"cron": "61 * * * *"}, InvalidConfiguration, "minute"),
+        ({"cron": ""}, InvalidConfiguration, "five fields"),
+        ({"cron": "@daily", "zone": "Berlin"}, InvalidConfiguration, "Europe/Berlin"),
+        ({"every_s": "60"}, InvalidConfiguration, "every_s.*number"),
+        ({"every_s": 60, "zone": "UTC"}, InvalidConfiguration, "zone"),
+        ({"every_s": 60, "overlap": "never"}, InvalidConfiguration, "overlap"),
+        ({"every_s": 60, "catch_up_limit": 0}, InvalidConfiguration, "catch_up_limit"),
+        ({"timeout_s": 0}, InvalidRequest, "^timeout_s.*seconds"),
+        ({"timeout_s": timedelta(days=31)}, InvalidRequest, "^timeout_s.*seconds"),
+        ({"attempt_timeout_s": 0.01}, InvalidRequest, "^attempt_timeout_s.*seconds"),
+        ({"concurrency_key": lambda payload: "a"}, InvalidRequest, "concurrency_key.*function"),
+        ({"max_retries": 3}, TypeError, "max_retries.*max_attempts"),
+        ({"timezone": "UTC"}, TypeError, "timezone.* zone"),
+    ],
+)
+def test_a_wrong_option_gets_its_cause_at_the_import(options, error, said):
+    with pytest.raises(error, match=said):
+        echo(Any, **options)
+
+
+def test_a_zone_that_only_a_node_might_know_gives_a_warning():
+    with pytest.warns(RuntimeWarning, match="zone"):
+        echo(Any, cron="@daily", zone="Europe/Atlantis")
+
+
+@pytest.mark.parametrize("value", ["8", None])
+def test_a_concurrency_that_is_no_number_gets_its_cause(value):
+    with pytest.raises(InvalidConfiguration, match="concurrency: must be an int"):
+        App(concurrency=value)
+
+
+def test_the_start_of_a_call_replaces_that_of_the_definition():
+    assert request(echo(Any, delay_s=5), not_before=NOON).delay_ms is msgspec.UNSET
+    assert request(echo(Any, not_before=NOON), delay_s=5).not_before is msgspec.UNSET
+    assert request(echo(Any, delay_s=5), not_before=None).delay_ms == 5_000
+    assert request(echo(Any, delay_s=5), delay_s=None).delay_ms is msgspec.UNSET
+
+
+def test_a_long_attempt_gets_its_time():
+    assert request(echo(Any, attempt_timeout_s=7_200)).task_timeout_ms == 7_200_000
+
+
+def test_a_huge_payload_is_refused_before_it_is_decoded():
+    decoded = []
+
+    @dataclass
+    class Counted:
+        def __post_init__(self):
+            decoded.append(1)
+
+    with pytest.raises(InvalidRequest, match="exceed"):
+        request(echo(list[Counted]), [{}] * 300_000)
+    assert not decoded
+
+
+LEAVES = [
+    (int, [0, -7, 2**70]),
+    (float, [0.1, 3, 1e22, 1.2345678901234568e16, 2**60 + 1, float("nan")]),
+    (str, ["", "2.5", "支付\n"]),
+    (bool, [True, False]),
+    (bytes, [b"ab"]),
+    (Decimal, [Decimal("0.10"), Decimal("12345678901234567890.123456789")]),
+    (datetime, [NOON, NOON.replace(tzinfo=None), NOON.astimezone(ZoneInfo("Asia/Shanghai"))]),
+    (timedelta, [timedelta(days=-1, microseconds=5)]),
+    (UUID, [UUID(int=7)]),
+    (Colour, [Colour.RED]),
+    (frozenset[str], [frozenset("abc")]),
+    (set[Decimal], [{Decimal("1.5"), Decimal(2)}]),
+    (Any, [None, 2.5, {"a": [1, 0.25]}, Decimal("2.5"), NOON, {1: 2}, {"a"}, Colour.RED, b"a"]),
+    (Charge, [Charge(1), Refund(1)]),
+    (Cat | Dog, [CAT, Dog()]),
+]
+NAMES = (f"Made{number}" for number in itertools.count())
+
+
+def generated(chance, depth):
+    """Return a type and a value of it."""
+    if depth == 0:
+        kind, values = chance.choice(LEAVES)
+        return kind, chance.choice(values)
+    (a, x), (b, y) = (generated(chance, chance.randrange(depth)) for _ in range(2))
+    shape = chance.choice(["list", "tuple", "dict", "keys", "optional", "dataclass", "struct", "model"])
+    if shape == "dataclass":
+        kind = dataclasses.make_dataclass(next(NAMES), [("a", a), ("b", b)])
+        return kind, kind(x, y)
+    if shape == "struct":
+        kind = msgspec.defstruct(next(NAMES), [("a", a), ("b", b)], rename="upper")
+        return kind, kind(x, y)
+    if shape == "model":
+        kind = pydantic.create_model(next(NAMES), a=(a, Field(alias="A")), b=(b, ...))
+        return kind, kind(A=x, b=y)
+    return {
+        "list": (list[a], [x, x]),
+        "tuple": (tuple[a, b], (x, y)),
+        "dict": (dict[str, a], {"z": x, "a": x}),
+        "keys": (dict[int, a], {10: x, 9: x}),
+        "optional": (a | None, chance.choice([x, None])),
+    }[shape]
+
+
+def test_all_four_steps_see_equal_values_or_the_call_says_why_not():
+    equal, explained = 0, 0
+    for seed in range(500):
+        try:
+            kind, value = generated(random.Random(seed), 3)
+            with warnings.catch_warnings(action="ignore"):
+                task = echo(kind, kind)
+        except (pydantic.PydanticUserError, pydantic.ValidationError, InvalidConfiguration):
+            continue  # Pydantic cannot have a Struct
+        try:
+            arrived = run(task, value)
+        except (InvalidRequest, RuntimeWarning):
+            explained += 1
+            with warnings.catch_warnings(action="ignore"), suppress(InvalidRequest):
+                assert run(task, value) != value, f"a false alarm with seed {seed}"
+            continue
+        result = succeeded(task, arrived)
+        assert arrived == result == run(task, result) == value, seed
+        equal += 1
+    assert equal > 250
+    assert explained > 20
