@@ -7,13 +7,12 @@ import inspect
 import re
 import typing
 from contextlib import suppress
-from functools import wraps
+from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.protocol.events.event import decode_result
-from orbit.protocol.json.decoding import unreadable
+from orbit.protocol.json.decoding import Decoder, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import register
@@ -79,12 +78,13 @@ def with_result(function: Callable[..., Any], task_function: Callable[..., Any])
         return function
     if (kind := _hint(function, parameters[2].name, inspect.Parameter.empty)) is inspect.Parameter.empty:
         kind = _result_type(task_function)
-    else:
-        _check_result_type(getattr(function, "__qualname__", "on_success"), kind)
+    elif reason := unreadable(kind):
+        warn(f"on_success: the type of {parameters[2].name} cannot be read from JSON ({reason})")
+    decode = _decoder(kind)
 
     @wraps(function)
     def routed(transaction: object, event: Event) -> object:
-        return function(transaction, event, event.result_as(kind))
+        return function(transaction, event, decode(event.result))
 
     return routed
 
@@ -94,8 +94,13 @@ def result_decoder(task_function: Callable[..., Any]) -> Callable[[str | None], 
 
     Raises InvalidConfiguration. The function raises msgspec.ValidationError, a ValueError, if the result does not fit.
     """
-    kind = _result_type(task_function)
-    return lambda text: decode_result(text, kind)
+    return _decoder(_result_type(task_function))
+
+
+def _decoder(kind: object) -> Callable[[str | None], Any]:
+    """Decode as `Event.result_as` does. The type is prepared once, at the first result, because that can fail."""
+    prepared = cache(lambda: Decoder(kind, exact=True))
+    return lambda text: prepared().decode(text or "null")
 
 
 def _result_type(task_function: Callable[..., Any]) -> Any:

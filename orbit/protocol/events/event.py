@@ -184,18 +184,13 @@ class Event:
 
         Raises msgspec.ValidationError, a ValueError that names the part that does not fit.
         """
-        return decode_result(self.result, kind)
+        return Decoder(kind, exact=True).decode(self.result or "null")
 
     def __repr__(self) -> str:
         return (
             f"Event(event_id={self.event_id!r}, event_type={self.event_type!r}, queue_id={self.queue_id!r},"
             f" task_id={self.task_id!r}, task_version={self.task_version}, state={self.state!r})"
         )
-
-
-def decode_result(text: str | None, kind: Any) -> Any:
-    """Decode the JSON of a result as `Event.result_as` does."""
-    return Decoder(kind, exact=True).decode(text or "null")
 
 
 def _added(data: dict[str, Value], name: str, parse: Callable[[object, str], T]) -> T | None:

@@ -117,7 +117,7 @@ def unreadable(kind: Any) -> str | None:
 def _strange(information: Any, seen: set[int]) -> str | None:
     """Name the first class in a type that is neither known to msgspec nor a model."""
     if isinstance(information, msgspec.inspect.CustomType):
-        kind = information.cls
+        kind: Any = information.cls
         known = kind is object or is_model(kind) or (isinstance(kind, type) and stands_for_time(kind))
         return None if known else f"{getattr(kind, '__name__', kind)} is no type of data"
     if id(information) in seen or not isinstance(information, msgspec.inspect.Type | msgspec.inspect.Field):

@@ -8,13 +8,20 @@ from __future__ import annotations
 import dataclasses
 import types
 import typing
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
+T = TypeVar("T")
+
 _WRAPPERS: Final = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
+
+
+def _cached(function: Callable[[Any], T]) -> Callable[[Any], T]:
+    return lru_cache(maxsize=1_024)(function)
 
 
 def is_model(kind: object) -> bool:
@@ -33,7 +40,7 @@ def keys_read(model: Any, name: str) -> list[str]:
     return [path[0] for path in paths if len(path) == 1] + ([name] if by_name else [])
 
 
-@lru_cache(maxsize=1_024)
+@_cached
 def fields_of(kind: Any) -> dict[str, str] | None:
     """Return the attributes of a dataclass, attrs class, Struct or model, each with its JSON key. Otherwise None."""
     if issubclass(kind, msgspec.Struct):
@@ -47,12 +54,12 @@ def fields_of(kind: Any) -> dict[str, str] | None:
     return None
 
 
-@lru_cache(maxsize=1_024)
+@_cached
 def field_hints(kind: Any) -> dict[str, Any]:
     """Return the types of a class's fields, also of a TypedDict or NamedTuple. Empty if they cannot be resolved."""
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
-    names = fields_of(kind) or getattr(kind, "_fields", ())
+    names = list(fields_of(kind) or ()) or getattr(kind, "_fields", [])
     if names or (issubclass(kind, dict) and hasattr(kind, "__total__")):
         with suppress(NameError, TypeError):
             return {name: hint for name, hint in typing.get_type_hints(kind).items() if not names or name in names}

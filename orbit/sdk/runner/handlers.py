@@ -29,7 +29,7 @@ from orbit.sdk.usercode.functions import called, yields
 
 SHAPE: Final = "a handler takes (payload) or (payload, context)"
 TYPES: Final = (
-    "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a Pydantic model, a msgspec.Struct or"
+    "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct, a Pydantic model or"
     " msgspec.Raw"
 )
 _MISSING: Final = re.compile(r"Object missing required field `([^`]+)`")

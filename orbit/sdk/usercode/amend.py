@@ -51,7 +51,9 @@ def _is_ordinary(value: object) -> bool:
             elif (names := fields_of(kind)) is not None:
                 if is_model(kind):
                     return False
-                below += [getattr(one, name, None) for name in names]
+                # msgspec leaves out the private fields of attrs, so those may even contain the value itself.
+                skips = hasattr(kind, "__attrs_attrs__")
+                below += [getattr(one, name, None) for name in names if not (skips and name[0] == "_")]
             elif (meant := _meant(one)) is not one:
                 below.append(meant)
             elif isinstance(one, set | frozenset | dict | list | tuple) or was_number(one):

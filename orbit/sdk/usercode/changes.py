@@ -77,7 +77,8 @@ def _changes(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
     elif _is_root(given) or _is_root(arrived):
         inner = place.below("", "root") if _is_root(arrived) else place
         inner = inner._replace(converted=place.converted or not _is_root(given))
-        yield from _changes(*(one.root if _is_root(one) else one for one in (given, arrived)), inner)
+        given, arrived = (one.root if _is_root(one) else one for one in (given, arrived))
+        yield from _changes(given, arrived, inner)
     elif _has_members(given := plain(given)) and _has_members(arrived):
         yield from _of_members(given, arrived, place)
     elif isinstance(given, list | tuple) and isinstance(arrived, list | tuple) and len(given) == len(arrived):

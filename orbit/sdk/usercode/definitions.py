@@ -60,6 +60,6 @@ def hint_of(function: Callable[..., Any], name: str, default: object) -> Any:
 
 def hints_of(owner: object, names: dict[str, Any] | None = None) -> dict[str, Any]:
     """Resolve annotations. `Annotated` only stays around a model, where it can say how to choose in a union."""
-    scopes = (names, None if names is None else {})
+    scopes: tuple[Any, Any] = (names, None if names is None else {})
     plain, whole = (typing.get_type_hints(owner, *scopes, include_extras=extras) for extras in (False, True))
     return {name: whole[name] if any(map(is_model, classes_in(hint))) else hint for name, hint in plain.items()}

@@ -16,7 +16,7 @@ from orbit.protocol.json.hints import time_class
 _SUBCLASSES: Final[Mapping[type, Callable[[Any], object]]] = MappingProxyType(
     {float: float.__float__, int: int.__int__, str: str.__str__, bytes: bytes.__bytes__, Decimal: Decimal}
 )
-# `isinstance` also believes a proxy, such as Django's SimpleLazyObject. Proxies pass on attributes, but not all operators.
+# `isinstance` also believes a proxy, such as Django's SimpleLazyObject. Not every proxy has every operator.
 _STAND_INS: Final[tuple[tuple[Any, Callable[[Any], object]], ...]] = (
     (bool, bool),
     (int | float, operator.attrgetter("real")),
@@ -68,6 +68,5 @@ def _time(real: Any, value: Any) -> object:
         made = real(**{name: getattr(value, name) for name in _TIME_FIELDS[real.__name__]})
     else:
         return value
-    return (
-        value if getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0) else made
-    )  # pandas has more digits
+    # The times of pandas can have more digits, which would be lost.
+    return value if getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0) else made

@@ -1,5 +1,6 @@
 """The forms in which `submit` and `schedule` take their options."""
 
+import enum
 import json
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -9,7 +10,7 @@ import httpx
 import pytest
 
 from orbit.protocol.json.values import Secret
-from orbit.sdk import Credentials, HTTPError, InvalidRequest, OrbitClient, sync
+from orbit.sdk import Credentials, HTTPError, InvalidRequest, OrbitClient, RecoverySafety, sync
 from tests.unit.sdk.test_client import QUEUE
 
 MINUTE = timedelta(minutes=1)
@@ -48,7 +49,10 @@ def sent(request):
 
 @pytest.mark.parametrize(
     ("values", "safety"),
-    [((True, 1, "True", "1", "yes"), "IDEMPOTENT"), ((False, 0, None, "", "False", "0", "no"), "RECONCILE_ONLY")],
+    [
+        ((True, 1, "True", "1", "yes", "y", "t", RecoverySafety.IDEMPOTENT), "IDEMPOTENT"),
+        ((False, 0, None, "", "False", "0", "no", "n", "f", RecoverySafety.RECONCILE_ONLY), "RECONCILE_ONLY"),
+    ],
 )
 def test_idempotent_counts_by_its_meaning(sent, values, safety):
     assert {sent(idempotent=value)["recovery_safety"] for value in values} == {safety}
@@ -60,6 +64,20 @@ def test_a_duration_is_a_number_or_a_timedelta(sent, value):
     assert {task["task_timeout_ms"], task["retry"]["attempt_timeout_ms"], task["delay_ms"]} == {60_000}
 
 
+def test_a_priority_can_be_a_member_of_an_enum(sent):
+    assert sent(priority=enum.Enum("Priority", {"HIGH": 9}).HIGH)["priority"] == 9
+
+
+def test_a_delay_of_none_is_no_delay(sent):
+    assert "delay_ms" not in sent(delay_s=None)
+
+
+def test_a_long_attempt_lengthens_the_task_unless_that_has_its_own_limit(sent):
+    assert sent(attempt_timeout_s=7_200)["task_timeout_ms"] == 7_200_000
+    assert sent(attempt_timeout_s=7_200, timeout_s=3_600)["task_timeout_ms"] == 3_600_000
+    assert sent(attempt_timeout_s=60)["task_timeout_ms"] == 3_600_000
+
+
 def test_patience_can_be_endless_and_integers_can_be_of_other_classes(sent):
     task = sent(patience_s=float("inf"), priority=Three(), max_attempts=Three())
     assert (task["priority"], task["retry"]["max_attempts"]) == (3, 3)
@@ -69,12 +87,13 @@ def test_patience_can_be_endless_and_integers_can_be_of_other_classes(sent):
     ("name", "values", "advice"),
     [
         ("idempotent", ["maybe", [False], print], "True or False"),
-        ("timeout_s", ["60", None, float("nan"), float("inf"), 10**400], "number of seconds"),
+        ("timeout_s", ["60", 0, timedelta(days=31), float("nan"), float("inf"), 10**400], "number of seconds"),
         ("attempt_timeout_s", ["60", float("inf"), 1e308], "number of seconds"),
         ("delay_s", ["60", -MINUTE, float("inf")], "number of seconds"),
         ("patience_s", ["60", None, float("nan")], "number of seconds"),
         ("max_attempts", ["3", 2.5, True, None], "an int"),
         ("priority", ["9"], "an int"),
+        ("concurrency_key", [lambda payload: "a"], "str, not function"),
         ("not_before", [datetime.max.replace(tzinfo=timezone(-MINUTE))], "years"),
         ("payload", [[{}] * 200_000], "not exceed"),
     ],

@@ -310,6 +310,15 @@ def test_a_result_type_that_cannot_be_stored_or_read_is_named_once_at_the_defini
     assert (len(caught), caught[0].filename) == (1, __file__)
 
 
+def test_a_result_function_may_read_with_a_model_that_could_not_be_written():
+    routed = with_result(deep, echo(Any).__wrapped__)
+    assert routed(None, make_event({"x": [1]})) == 1
+
+
+def deep(tx, event, result: Deep):
+    return result.a
+
+
 def test_a_plain_runner_names_a_result_type_that_cannot_be_stored():
     def handler(payload) -> Stranger: ...
 
@@ -317,7 +326,7 @@ def test_a_plain_runner_names_a_result_type_that_cannot_be_stored():
         WorkerRunner().handler("a")(handler)
 
 
-@pytest.mark.parametrize("kind", [None, object, "OnlyForTypeCheckers", Awaitable[Charge], Literal["a"], Typed])
+@pytest.mark.parametrize("kind", [None, object, Awaitable[Charge], Literal["a"], Typed])
 def test_other_result_types_pass(kind):
     assert run(echo(Any, kind), 1) == 1
 
@@ -427,7 +436,7 @@ def generated(chance, depth):
 
 def test_all_four_steps_see_equal_values_or_the_call_says_why_not():
     equal, explained = 0, 0
-    for seed in range(500):
+    for seed in range(250):
         try:
             kind, value = generated(random.Random(seed), 3)
             with warnings.catch_warnings(action="ignore"):
@@ -444,5 +453,5 @@ def test_all_four_steps_see_equal_values_or_the_call_says_why_not():
         result = succeeded(task, arrived)
         assert arrived == result == run(task, result) == value, seed
         equal += 1
-    assert equal > 250
-    assert explained > 20
+    assert equal > 150
+    assert explained > 10

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from types import MappingProxyType
 
+import attrs
 import freezegun
 import pytest
 from django.utils.functional import SimpleLazyObject, lazy, lazystr
@@ -42,6 +43,12 @@ def subclass(kind, *arguments):
 )
 def test_a_stand_in_is_written_as_its_value(pair):
     assert payload_of([pair[0]]) == payload_of([pair[1]])
+
+
+def test_a_private_field_that_is_not_written_is_not_followed():
+    node = attrs.make_class("Node", ["name", "_parent"])("a", None)
+    node._parent = node
+    assert payload_of(node) == b'{"name":"a"}'
 
 
 def test_lazy_strings_can_be_options():
