@@ -31,6 +31,7 @@ __all__ = [
     "Receiver",
     "Router",
     "SyncTransaction",
+    "TaskResult",
     "Transaction",
     "include_name",
     "metadata",
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.inbox.schema import include_name, metadata
+    from receiver.outbox.progress import TaskResult
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
 else:
@@ -55,6 +57,7 @@ else:
             "receiver.handler.router": "Router",
             "receiver.handler.transaction": "SyncTransaction Transaction",
             "receiver.inbox.schema": "include_name metadata",
+            "receiver.outbox.progress": "TaskResult",
             "receiver.service": "Receiver",
             "receiver.setup.binding": "BindingRefused",
         },

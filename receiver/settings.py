@@ -86,7 +86,9 @@ class ConsumeSettings(Settings):
     @property
     def for_store(self) -> dict[str, Any]:
         """The arguments of every Store. Each gets the handler, because any of them may commit an event."""
-        return {**self.scope, "on_result": None if self.handler is None else Handler(self.handler, self.mistakes)}
+        # Unlike the receiver's name, its subscription outlasts a rename and the loss of the database.
+        handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
+        return {**self.scope, "on_result": handler}
 
     @property
     def repairs(self) -> bool:

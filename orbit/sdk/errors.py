@@ -38,6 +38,7 @@ from typing import Final, Self
 from msgspec import UNSET
 
 from orbit.protocol.errors import HTTP_STATUS, ErrorCode
+from orbit.protocol.http.batch import EarlierTask
 from orbit.protocol.http.permissions import Permission, with_option
 from orbit.protocol.http.tasks import Task
 
@@ -77,6 +78,9 @@ class HTTPError(Refused):
     `message` is the platform's explanation for people; it is not part of `str`. Give `request_id` to the platform's
     operators if you need help. `outcome_unknown` is true for 5xx, because the request may have been carried out.
     """
+
+    earlier: EarlierTask | None = None
+    """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and handler."""
 
     def __init__(
         self,

@@ -13,6 +13,7 @@ session.execute(charge.statement(Charge(1999), key="order-17"))
 
 from __future__ import annotations
 
+import os
 import typing
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
@@ -23,9 +24,10 @@ from orbit.sdk.runner.service import WorkerRunner, renew_worker
 from receiver.app.options import TaskOptions
 from receiver.app.task import Task
 from receiver.handler.router import Router
+from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Mapping, Sequence
 
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
@@ -119,3 +121,15 @@ class App(Router, WorkerRunner):
             f"{name}: submit() is for Django, with `from receiver.django import app`;"
             " otherwise call session.execute(task.statement(payload, key=key)) in your transaction"
         )
+
+    def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
+        """Read a task's progress without a session. Only Django's App can, so this method raises TypeError."""
+        raise TypeError(f"{name}: give result() your session; only `from receiver.django import app` needs none")
+
+    async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
+        """`_read_task` for async code."""
+        return self._read_task(name, key)
+
+    def _receiver_name(self) -> str:
+        """Return the name under which the results are stored."""
+        return os.environ.get("RECEIVER_NAME") or DEFAULT_NAME

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
-from functools import update_wrapper
+import inspect
+from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from orbit.runtime.extras import load
+from orbit.sdk.usercode.standins import plain
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
-from receiver.app.signatures import check_payload, handler_of, with_result
+from receiver.app.signatures import check_payload, handler_of, result_decoder, with_result
 from receiver.handler.router import STATES
+from receiver.outbox.insert import by_payload
+from receiver.outbox.keys import key_for
+from receiver.outbox.progress import parameters, result_of
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sqlalchemy import Insert
+    from sqlalchemy import Connection
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+    from sqlalchemy.orm import Session
 
     from orbit.protocol.events.event import Event
     from receiver.app.definition import App
     from receiver.app.options import TaskOptions
+    from receiver.handler.transaction import SyncTransaction, Transaction
+    from receiver.outbox.progress import TaskResult
     from receiver.outbox.request import Options
+    from receiver.outbox.statement import TaskInsert
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -49,24 +59,51 @@ class Task(Generic[T, R, F]):
         self.ends_schedule = ends_schedule(options)
         """Whether `receiver work` deletes a schedule of this name."""
 
-    def submit(self, payload: T = None, *, key: str, **options: Unpack[Options]) -> None:  # type: ignore[assignment]
-        """With Django, write the task into the outbox, inside `atomic` or a function for a result.
+    def submit(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
+        """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
 
-        The options replace those of the definition. Raises what `receiver.django.outbox.submit` raises.
+        The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
         check_payload(self.name, self.handler, payload)
+        key = key_for(self.name) if key is None else key
         self._app.write_task(self.name, payload, key, merged(self._defaults, options))
+        return str(plain(key))
 
-    def statement(self, payload: T = None, *, key: str, **options: Unpack[Options]) -> Insert:  # type: ignore[assignment]
+    def statement(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
         """Return the task's INSERT. Execute it with SQLAlchemy, or with the transaction of a function for a result.
 
-        The options replace those of the definition. Raises InvalidRequest, also if the worker would refuse the payload.
+        The same key and payload are the same task. Without a key, it gets a new one, or in a function for a result one
+        that follows from the event. The statement has it as `key`. The options replace those of the definition.
+
+        Raises InvalidRequest, also if the worker would refuse the payload.
         """
         check_payload(self.name, self.handler, payload)
-        insert: Insert = load("receiver.outbox.statement:statement_of")(
-            row_of(self.name, payload, key, merged(self._defaults, options))
-        )
+        key = key_for(self.name) if key is None else key
+        row = by_payload(row_of(self.name, payload, key, merged(self._defaults, options)), key)
+        insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
         return insert
+
+    def result(self, key: str, session: Session | Connection | SyncTransaction | None = None) -> TaskResult[R] | None:
+        """Read the state and the result of the task with this key from your own tables. Return None if it has no row.
+
+        Only Django needs no session. Raises ValueError if the stored result does not fit the function's return type.
+        """
+        rows = self._read(key := str(plain(key)), session)
+        if inspect.iscoroutine(rows):
+            rows.close()
+            raise TypeError(f"{self.name}: with an async session, call `await task.aresult(key, session)`")
+        return result_of(key, rows, self._decode)
+
+    async def aresult(
+        self, key: str, session: AsyncSession | AsyncConnection | Transaction | None = None
+    ) -> TaskResult[R] | None:
+        """`result` for async code. As safe to cancel as a query of the session."""
+        key = str(plain(key))
+        if session is None:
+            rows = await self._app._aread_task(self.name, key)  # noqa: SLF001 - hidden from users only
+        elif inspect.isawaitable(rows := self._read(key, session)):
+            rows = await rows
+        return result_of(key, rows, self._decode)
 
     @overload
     def on_success(self, function: Callable[[Any, Event, R], V], /) -> Callable[[Any, Event, R], V]: ...
@@ -77,12 +114,38 @@ class Task(Generic[T, R, F]):
 
         The result is decoded into the type of that parameter, or else into the type that the task returns.
         """
-        self._app.on(self.name, state="SUCCEEDED")(with_result(function, self._function))
+        self._route({"SUCCEEDED"}, with_result(function, self._function))
         return function
 
     def on_failure(self, function: Callable[[Any, Event], V], /) -> Callable[[Any, Event], V]:
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
-        return self._app.on(self.name, state=set(STATES) - {"SUCCEEDED"})(function)
+        self._route(set(STATES) - {"SUCCEEDED"}, function)
+        return function
+
+    def _read(self, key: str, session: Any) -> Any:
+        """Return the rows of the task's progress, or from an async session an awaitable of them."""
+        if session is None:
+            return self._app._read_task(self.name, key)  # noqa: SLF001 - hidden from users only
+        if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
+            raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
+        wanted = parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
+        return execute(load("receiver.outbox.statement:PROGRESS"), wanted)
+
+    @cached_property
+    def _decode(self) -> Callable[[str], R]:
+        return result_decoder(self._function)
+
+    def _route(self, states: set[str], function: Callable[..., Any]) -> None:
+        try:
+            self._app.on(self.name, state=states)(function)
+        except ValueError as error:
+            if sum(one.name == self.name for one in self._app.tasks) == 1:
+                raise
+            raise ValueError(
+                f"{error}. A result does not tell its task's version, so all versions of a name share their result"
+                " functions: keep one, and annotate its result with a type that fits both. Or give the new version"
+                " another name"
+            ) from None
 
     def __repr__(self) -> str:
         return f"<Task {self.name}>"

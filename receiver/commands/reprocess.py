@@ -78,7 +78,8 @@ async def _reprocess(
             async with Reader(settings.dsn) as reader:
                 size = await reader.size()
             with closing(Index()) as index:
-                return await _finish(Run(lane, index, settings.scope, name, Handler(function, mistakes)), index, size)
+                handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
+                return await _finish(Run(lane, index, settings.scope, name, handler), index, size)
     except HandlerFailed as failed:
         if details and failed.error is not None:
             for line in "".join(traceback.format_exception(failed.error)).splitlines():

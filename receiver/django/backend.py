@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import nullcontext
 from datetime import timedelta
 from traceback import format_exception
@@ -18,18 +19,23 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from orbit import sdk
+from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
+from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.django import task_results
 from receiver.django.installed import APP, alias
 from receiver.django.project import app
 from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started
+from receiver.handler.origin import NotDerivable
+from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
 # Django's tasks have no time limits, so these are the longest that Orbit allows.
 _DEFAULTS: Final = {"timeout_s": timedelta(days=30), "attempt_timeout_s": timedelta(days=1)}
 _OPTIONS: Final = frozenset({*_DEFAULTS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"})
+_OWN_LABELS: Final = frozenset({"task", "queue_name"})
 _LABEL_LENGTH: Final = 128
 _TRACEBACK_HALF: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
@@ -45,12 +51,18 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """Raises InvalidTaskBackend for an option that the backend does not have."""
-        super().__init__(alias, params)
+        super().__init__(alias, params | {"OPTIONS": params.get("OPTIONS") or {}})
         where = f"TASKS[{alias!r}]['OPTIONS']"
+        if not isinstance(self.options, Mapping):
+            raise InvalidTaskBackend(f"{where} must be a dict")
         if unknown := self.options.keys() - _OPTIONS:
             raise InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
         if not isinstance(self.options.get("idempotent", False), bool):
             raise InvalidTaskBackend(f"{where}: idempotent must be True or False")
+        labels = self.options.get("labels") or {}
+        if not isinstance(labels, Mapping) or len(labels.keys() | _OWN_LABELS) > LABELS_MAX:
+            most = LABELS_MAX - len(_OWN_LABELS)
+            raise InvalidTaskBackend(f"{where}: labels must be a dict of at most {most}, beside task and queue_name")
 
     def check(self, **_: object) -> list[checks.Error]:
         """Let `manage.py check` find what would make every `enqueue` fail."""
@@ -75,7 +87,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             run_after=task.run_after,
             enqueued_at=timezone.now(),
         )
-        result = ready(new_id(), call)
+        key = _key_for(call.task)
+        result = ready(str(key), call)
         if result.task.func is not task.func:
             raise InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
         start = task.run_after
@@ -83,7 +96,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
         with nullcontext() if connections[alias()].in_atomic_block else transaction.atomic(using=alias()):
-            _run.submit(call, key=result.id, **options)
+            _run.submit(call, key=key, **options)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -94,6 +107,15 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
     def _options(self, path: str, queue_name: str) -> Any:
         labels = {"task": path[-_LABEL_LENGTH:], "queue_name": queue_name[:_LABEL_LENGTH]}
         return {**_DEFAULTS, **self.options, "labels": {**(self.options.get("labels") or {}), **labels}}
+
+
+def _key_for(path: str) -> str:
+    """Return the key of a task. `enqueue` cannot be given one, so where none can be derived, it only warns."""
+    try:
+        return key_for(path)
+    except NotDerivable as error:
+        warn(f"{error}, which takes an @app.task")
+        return new_id()
 
 
 def _step(priority: int) -> int:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 from django.db.transaction import TransactionManagementError
 
-from receiver.django.installed import ALIAS_SETTING, alias
+from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import INSERT
+from receiver.outbox.insert import insert_for
+from receiver.outbox.progress import parameters
 from receiver.outbox.request import QUEUE_VARIABLE, row_of
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from receiver.outbox.request import Options
 
 __all__ = ["submit"]
@@ -43,7 +46,16 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
     Raises InvalidRequest for a wrong argument, IntegrityError if the key has another task, and
     TransactionManagementError outside of a transaction, where a crash could separate the task from your rows.
     """
-    row = row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
+    write(row_in_project(handler, payload, key, options))
+
+
+def row_in_project(handler: str, payload: object, key: str, options: Options) -> dict[str, Any]:
+    """Call `row_of` with the queue of Django's settings."""
+    return row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
+
+
+def write(row: dict[str, Any]) -> None:
+    """Execute the INSERT of a row. Raises what `submit` raises."""
     connection = connections[alias()]
     if connection.vendor != "mysql":
         raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
@@ -54,9 +66,16 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
         )
     try:
         with connection.cursor() as cursor:
-            cursor.execute(INSERT, row)
+            cursor.execute(insert_for(row), row)
     except DatabaseError as error:
         if advice := outbox_advice(error):
             error.args = (error.args[0], f"{advice} ({error.args[1]})")
         raise
     note_write()
+
+
+def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
+    """Execute the query of `receiver.outbox.progress`."""
+    with connections[alias()].cursor() as cursor:
+        cursor.execute(query, parameters(receiver_name(), handler, key))
+        return list(cursor.fetchall())

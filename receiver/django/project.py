@@ -2,24 +2,42 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
+
+from asgiref.sync import sync_to_async
 
 from orbit.runtime.extras import load
 from receiver.app.definition import App
 from receiver.django import outbox
+from receiver.django.installed import receiver_name
+from receiver.outbox.insert import by_payload
+from receiver.outbox.progress import query
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from receiver.outbox.request import Options
 
 
 class DjangoApp(App):
-    """Submits with Django's connection, and finds the modules with its tasks."""
+    """Submits and reads with Django's connection, and finds the modules with its tasks."""
 
     _discovered = False
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task inside `atomic`."""
-        outbox.submit(name, payload, key=key, **options)
+        outbox.write(by_payload(outbox.row_in_project(name, payload, key, options), key))
+
+    def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
+        """Read a task's progress with Django's connection."""
+        return outbox.read_progress(query(), name, key)
+
+    async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
+        """Read in the thread in which Django's ORM would. After a cancellation, the query ends there."""
+        return await sync_to_async(self._read_task)(name, key)
+
+    def _receiver_name(self) -> str:
+        return receiver_name()
 
     def discover(self) -> None:
         """Import each tasks.py, and the backends of `django.tasks`. Raises SettingsError.

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from django.conf import settings
-from django.db import connections
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from orbit.protocol.events.event import Event
-from receiver.django.installed import alias, receiver_name
-from receiver.outbox.outcome import State
+from receiver.django.outbox import read_progress
+from receiver.outbox import progress
 from receiver.outbox.request import task_in
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
 
 HANDLER: Final = "django.task"
 """The handler name that all Django tasks share in Orbit.
@@ -31,14 +32,7 @@ UNKNOWN_WORKER: Final = "unknown"
 _ABORTED: Final = "receiver.django.tasks.Aborted"
 _UNKNOWN: Final = "receiver.django.tasks.OutcomeUnknown"
 
-_READ: Final = (
-    "SELECT o.request, o.state, o.reason, v.result, i.event FROM receiver_outbox AS o"
-    " LEFT JOIN receiver_task_views AS v ON v.consumer_name = %s"
-    " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
-    " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
-    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
-    " WHERE o.operation_key = %s AND o.handler = %s LIMIT 1"
-)
+_READ: Final = progress.query(with_request=True)
 
 
 class Enqueued(msgspec.Struct, kw_only=True):
@@ -129,28 +123,19 @@ def error_of(path: str, text: str) -> dict[str, str]:
 
 def read(result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` raises."""
-    row = None
-    if (key := str(result_id)).isascii():  # no key has other characters, and the connection might refuse them
-        with connections[alias()].cursor() as cursor:
-            cursor.execute(_READ, [receiver_name(), key, HANDLER])
-            row = cursor.fetchone()
-    if row is None:
+    if (found := progress.furthest(read_progress(_READ, HANDLER, key := str(result_id)))) is None:
         raise TaskResultDoesNotExist(result_id)
-    request, state, reason, stored, event = row
-    result = ready(key, msgspec.json.decode(task_in(request, "").payload, type=Enqueued))
-    if event is not None:
-        return finished(result, _ended(Event.parse(event.encode()), stored))
-    if state in {State.REFUSED, State.DISCARDED}:
-        error = error_of(_ABORTED, f"{state} in the outbox: {reason}" if reason else f"{state} in the outbox")
+    result = ready(key, msgspec.json.decode(task_in(found.request or "", "").payload, type=Enqueued))
+    if (event := found.event) is not None:
+        return finished(result, _ended(event, found.result))
+    if found.set_aside:
+        error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
         return replace(result, status=TaskResultStatus.FAILED, errors=[TaskError(**error)])
     return result
 
 
 def _ended(event: Event, stored: str | None) -> Ended:
-    """Return how the task of a result event has ended.
-
-    `stored` is the result in the task's view. The event's own copy is not used, because `receiver prune` removes it.
-    """
+    """Return how the task of a result event has ended. `stored` is its result."""
     try:
         return msgspec.json.decode(stored or "null", type=Ended)
     except msgspec.ValidationError:

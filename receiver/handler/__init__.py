@@ -5,6 +5,7 @@ router        a function for each type of task
 function      checks a function
 running       runs it on the event loop or in a thread
 current       the call to which the running code belongs
+origin        what a call is known by in a replay
 threads       the thread of a call
 ending        tells SQLAlchemy and Django how the transaction has ended
 awaits        notices forgotten awaits

@@ -39,6 +39,7 @@ from receiver.handler.ending import tell
 from receiver.handler.function import Function, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
+from receiver.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.handler.router import NoRoute, Router, line_of_router, route
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
@@ -84,7 +85,9 @@ def load_handler(name: str) -> OnResult:
 class Handler:
     """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.Dispatcher`."""
 
-    def __init__(self, handler: OnResult, mistakes: Mistakes | None = None) -> None:
+    def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
+        """The keys of tasks that the function submits without one are derived from `reader`; see `Origin`."""
+        self._reader = reader
         self._target = handler if isinstance(handler, Router) else Function(handler)
         self._mistakes = mistakes or Mistakes()
 
@@ -124,6 +127,7 @@ class Handler:
         moved: dict[Function, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
+            call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.strict, call.moved = isinstance(self._target, Router), moved
             call.dbapi.on_late, call.dbapi.undoable = partial(late_write, call, function), undoable
             raised, caught = await _in_own_task(call, function, events, waiting)
@@ -143,10 +147,12 @@ class Handler:
         """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""
         try:
             if ending is not None:
+                for call in waiting:
+                    call.origin.over = ending.committed is False  # the call that is repeated needs its keys itself
                 await tell(waiting, ending)
         finally:
             for call in waiting:
-                call.thread.close()
+                call.close()
 
     def _function(self, event: Event) -> Function | None:
         if isinstance(self._target, Function):
@@ -170,6 +176,7 @@ async def _in_own_task(
 
     async def run() -> BaseException | None:
         CURRENT.set(call)
+        ORIGIN.set(call.origin)
         try:
             for prepare in AT_BEGIN:
                 await prepare(call, waiting)
@@ -197,7 +204,7 @@ async def _in_own_task(
         try:
             caught = await call.end(returned=returned)
         finally:
-            waiting.append(call) if call.at_outcome else call.thread.close()
+            waiting.append(call) if call.at_outcome else call.close()
     if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancelling:
         raise raised
     return raised, caught
@@ -208,7 +215,7 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
     if is_a(cause, StatementError):
         cause = cause.orig
     errno, reason = None, next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
-    if type(cause) in {NotAllowed, NoRoute}:
+    if type(cause) in {NotAllowed, NoRoute, NotDerivable}:
         reason = str(cause)
     elif type(cause) is StatementFailed:
         errno, reason = cause.errno, cause.reason

@@ -23,6 +23,7 @@ from sqlalchemy.util import greenlet_spawn
 from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
 from receiver.handler.guard import ENDS, NotAllowed
+from receiver.handler.origin import Origin
 from receiver.handler.threads import HandlerThread
 from receiver.handler.values import bound, text_clause
 
@@ -157,6 +158,7 @@ class CallScope:
         self.at_outcome: list[tuple[Callable[[Ending], object], bool]] = []
         self.context = copy_context()
         self.thread = HandlerThread()
+        self.origin = Origin()
         self.loan: Any = None
         self.moved: dict[Function, Exception | None] = {}
         self.misplaced: tuple[Function, Exception | None] | None = None
@@ -181,6 +183,11 @@ class CallScope:
         self.dbapi.guard.unflushed = session.sync_session.unflushed
         Session.begin(session.sync_session)
         return session
+
+    def close(self) -> None:
+        """End what has lasted for the call's callbacks."""
+        self.origin.over = True
+        self.thread.close()
 
     def still_held(self) -> set[int]:
         """Return the ids of the objects for the handler to which more than this call refers."""

@@ -3,8 +3,9 @@
     session.add(order)
     session.execute(outbox.task("shop.charge", {"cents": 1999}, key="order-17"))
 
-request               the row of a task
+request, keys         the row of a task, and its key if it is submitted without one
 insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
+progress              the query with which the application reads a task's state and result
 relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll

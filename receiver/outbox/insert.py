@@ -1,24 +1,81 @@
-"""The text of a task's INSERT, for code without SQLAlchemy."""
+"""The text of a task's INSERT, for code without SQLAlchemy, and what it does if the outbox already has the key.
 
-# ruff: noqa: S608 - only constants are joined
+The same task changes nothing. For another one, a NULL makes MySQL refuse the statement. A discarded row has given up
+its key, so the new task replaces it. What counts as the same task depends on who asks:
 
-from typing import Final
+- For `outbox.task`, it is all of the content.
+- For an app, it is the name and the payload, because a release may change the options of a definition.
+- With a derived key, it is the name alone; see `keys`.
+"""
 
-# A known key with the same content changes nothing. With other content, the NULL makes MySQL refuse the statement. A
-# discarded row has given up its key, so the new task replaces it. MySQL assigns from left to right, so `state` is last.
+import hashlib
+from typing import Any, Final
+
+import msgspec
+
+from orbit.protocol.json import strict
+from receiver.outbox.keys import DerivedKey
+
 _DISCARDED: Final = "receiver_outbox.state = 'discarded'"
-IF_KNOWN: Final = (
-    " AS new ON DUPLICATE KEY UPDATE request_sha256 ="
-    f" IF({_DISCARDED} OR receiver_outbox.request_sha256 = new.request_sha256, new.request_sha256, NULL), "
-) + ", ".join(
-    f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
-    for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
+_SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
+# No column has a digest of the payload alone. Only names stand before it in the request, and they have no quotes.
+_BEFORE, _AFTER = b',"payload":', b',"recovery_safety":'
+_STORED: Final = "CAST(receiver_outbox.request AS BINARY)"
+_SAME_PAYLOAD: Final = (
+    f"{_SAME_CONTENT} OR receiver_outbox.handler = new.handler AND SHA2(SUBSTRING({_STORED},"
+    f" LOCATE(UNHEX('{_BEFORE.hex()}'), {_STORED}) + {len(_BEFORE)}, %(payload_bytes)s), 256)"
+    " IN (%(sorted_sha256)s, %(written_sha256)s)"
 )
+PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
 
-INSERT: Final = (
+
+def _if_known(same: str) -> str:
+    # MySQL assigns from left to right, so `state` is last.
+    return (
+        "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
+        f" IF({_DISCARDED}, new.request_sha256, IF({same}, receiver_outbox.request_sha256, NULL)), "
+    ) + ", ".join(
+        f"{name} = IF({_DISCARDED}, new.{name}, receiver_outbox.{name})"
+        for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
+    )
+
+
+BY_CONTENT: Final = _if_known(_SAME_CONTENT)
+BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
+
+_INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s, UNHEX(%(request_hex)s),"
     " %(request_bytes)s, %(request_sha256)s, %(trace)s, 'waiting', NULL, UTC_TIMESTAMP(6),"
-    " SUBDATE(UTC_TIMESTAMP(6), %(priority)s))"
-) + IF_KNOWN
-"""Its parameters are the values of `row_of`."""
+    " SUBDATE(UTC_TIMESTAMP(6), %(priority)s)) "
+)
+
+
+class _Request(msgspec.Struct):
+    payload: msgspec.Raw
+
+
+_decode: Final = msgspec.json.Decoder(_Request).decode
+
+
+def insert_for(row: dict[str, Any]) -> str:
+    """Return the INSERT whose parameters are the values of `row_of`, or those of `by_payload`."""
+    return _INSERT + (BY_PAYLOAD if "payload_bytes" in row else BY_CONTENT)
+
+
+def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
+    """Return the values of `row_of` for an app's task with this key."""
+    if isinstance(key, DerivedKey):
+        return row | _compared(b"", b"")  # every payload begins with nothing
+    request = bytes.fromhex(row["request_hex"])
+    written = bytes(_decode(request).payload)
+    # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
+    ordered = strict.canonical(strict.parse(written, max_bytes=len(written)))
+    request = request.replace(_BEFORE + written, _BEFORE + ordered, 1)
+    stored = {"request_hex": request.hex(), "request_bytes": len(request)}
+    return row | stored | _compared(ordered + _AFTER, written + _AFTER)
+
+
+def _compared(ordered: bytes, written: bytes) -> dict[str, Any]:
+    values = len(ordered), hashlib.sha256(ordered).hexdigest(), hashlib.sha256(written).hexdigest()
+    return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))

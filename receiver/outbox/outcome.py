@@ -51,16 +51,21 @@ HELD: Final = (
 _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
 
 
-def outcome_of(result: SubmitResult, *, alone: bool) -> SendResult:
+def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False) -> SendResult:
     """Return the next state of a row from Orbit's answer.
 
     The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
     waits. `alone` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
+
+    If Orbit has the key with the same payload, that is the task, because a release may have changed its options since.
+    A `derived` key stands for its first task with any payload.
     """
     if not isinstance(result, OrbitError):
         return SendResult(State.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
+    if result.earlier is not None and (derived or result.earlier.same_payload):
+        return SendResult(State.SUBMITTED, task_id=result.earlier.task_id)
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)

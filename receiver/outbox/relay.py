@@ -23,6 +23,7 @@ from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
 from receiver.outbox import claims
 from receiver.outbox.activity import Activity
+from receiver.outbox.keys import is_derived
 from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, HELD, State, outcome_of
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
@@ -184,7 +185,9 @@ class Relay:
             except (InvalidJSON, msgspec.MsgspecError):
                 outcomes[row] = DAMAGED
         results = await self._client.submit_many(tasks.values())
-        return outcomes | {row: outcome_of(one, alone=len(tasks) == 1) for row, one in zip(tasks, results, strict=True)}
+        for row, result in zip(tasks, results, strict=True):
+            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key))
+        return outcomes
 
     def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
         """Halve the batch size if the whole batch must wait, and otherwise double it.

@@ -1,7 +1,8 @@
-"""The INSERT of a task, for any connection or session of SQLAlchemy."""
+"""The INSERT of a task, and the query for its result, for any connection or session of SQLAlchemy."""
 
 from __future__ import annotations
 
+import re
 import sys
 import warnings
 import weakref
@@ -9,9 +10,8 @@ from contextvars import ContextVar
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from sqlalchemy import Engine, Insert, String, TypeDecorator, bindparam, event, func, literal_column, null
+from sqlalchemy import Engine, Insert, String, TextClause, TypeDecorator, bindparam, event, func, literal_column, null
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.orm import Session
 
 from orbit.runtime.logs import get_logger
@@ -21,7 +21,8 @@ from receiver.handler.guard import NotAllowed
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.schema import receiver_outbox
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import IF_KNOWN
+from receiver.outbox.insert import BY_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
+from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
     from sqlalchemy import BindParameter, ColumnElement
     from sqlalchemy.engine import ExceptionContext
-    from sqlalchemy.sql.compiler import SQLCompiler
 
     from receiver.handler.transaction import CallScope
     from receiver.outbox.request import Options
@@ -46,18 +46,30 @@ _NEWEST: Final[ContextVar[Callable[[], _Request | None]]] = ContextVar("newest t
 _log: Final = get_logger(__name__)
 
 
-class _Upsert(Insert):
-    """An INSERT to which `_compile` appends ON DUPLICATE KEY UPDATE.
+class TaskInsert(Insert):
+    """The INSERT of a task, which has the task's `key`.
 
-    With SQLAlchemy's own clause for that, version 2.0 would compile the statement again for each task.
+    It ends with a text in the place of ON DUPLICATE KEY UPDATE. With SQLAlchemy's own clause for that, version 2.0
+    would compile the statement again for each task.
     """
 
     inherit_cache = True
+    key: str
 
 
-@compiles(_Upsert)
-def _compile(statement: _Upsert, compiler: SQLCompiler, **options: Any) -> str:
-    return f"{compiler.visit_insert(statement, **options)}{IF_KNOWN}"  # type: ignore[no-untyped-call]
+class _Query(TextClause):
+    inherit_cache = True
+
+
+def _named(text: str) -> str:
+    """Write the driver's parameters as SQLAlchemy's."""
+    return re.sub(r"%\((\w+)\)s", r":\1", text)
+
+
+_BY_CONTENT: Final = TextClause(BY_CONTENT)
+_BY_PAYLOAD: Final = TextClause(_named(BY_PAYLOAD))
+PROGRESS: Final = _Query(_named(query()))
+"""Its parameters are `progress.parameters`."""
 
 
 class _Hex(TypeDecorator[str]):
@@ -74,17 +86,17 @@ _HEX: Final = _Hex()
 
 
 @cache
-def _with_priority(priority: int) -> Insert:
+def _with_priority(priority: int) -> TaskInsert:
     """Return the part of the INSERT that all tasks of a priority share. Only ten priorities are valid."""
     now = func.utc_timestamp(literal_column("6"))
     # Relays send in the order of `due_at`, so each step of priority puts a task a day ahead of the others.
     due_at = func.subdate(now, priority)
-    return _Upsert(receiver_outbox).values(
+    return TaskInsert(receiver_outbox).values(
         state=literal_column("'waiting'"), reason=null(), created_at=now, due_at=due_at
     )
 
 
-def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> Insert:
+def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
     """Return the INSERT of a task. Execute it in the transaction that writes your rows. This contacts nobody.
 
     After the COMMIT, a running receiver submits the task. The same key with the same content is one task; with other
@@ -97,8 +109,8 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
     return statement_of(row_of(handler, payload, key, options))
 
 
-def statement_of(row: dict[str, Any]) -> Insert:
-    """Return the INSERT for the values of `row_of`.
+def statement_of(row: dict[str, Any]) -> TaskInsert:
+    """Return the INSERT for the values of `row_of`, or for those of `by_payload`.
 
     Call this directly from the function that the application has called, because the warning about an unexecuted
     statement names that function's caller.
@@ -111,8 +123,13 @@ def statement_of(row: dict[str, Any]) -> Insert:
     _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.at_end.append(partial(request.require, call))
+    compared = {name: row.pop(name) for name in PAYLOAD_PARAMETERS if name in row}
     insert = _with_priority(row.pop("priority"))
-    return insert.values(**row, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
+    insert = insert.values(**row, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
+    # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
+    insert._post_values_clause = _BY_PAYLOAD.bindparams(**compared) if compared else _BY_CONTENT  # noqa: SLF001
+    insert.key = row["operation_key"]
+    return insert
 
 
 class _Request:
@@ -161,7 +178,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
     With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
     """
-    if isinstance(context.invoked_statement, _Upsert):
+    if isinstance(context.invoked_statement, TaskInsert):
         driver = context.root_connection.connection.driver_connection
         commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
         if not commits:
@@ -179,7 +196,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 
 def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap `Session.get_bind`, so that a task's INSERT uses the session's only engine.
+    """Wrap `Session.get_bind`, so that a statement for the outbox uses the session's only engine.
 
     A session with `binds` would otherwise know no engine for the outbox's table.
 
@@ -191,7 +208,7 @@ def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return get_bind(session, *arguments, **options)
         except UnboundExecutionError as error:
-            if isinstance(options.get("clause"), _Upsert):
+            if isinstance(options.get("clause"), TaskInsert | _Query):
                 binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
                 if len(engines := set(binds.values())) == 1:
                     return engines.pop()

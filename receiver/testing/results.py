@@ -105,7 +105,8 @@ async def apply(
         await init(database)
     try:
         async with Lane(database, name="receiver-testing") as lane:
-            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=Handler(handler, mistakes))
+            on_result = Handler(handler, mistakes, name)
+            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
         # A CancelledError or SystemExit would end the test run instead of failing the test.

@@ -57,11 +57,22 @@ class TaskSubmitted(Struct, frozen=True, gc=False, kw_only=True):
     created: bool
 
 
+class EarlierTask(Struct, frozen=True, gc=False, kw_only=True):
+    """The task of the same queue and handler that already has an operation key, with other content."""
+
+    task_id: Id
+    same_payload: bool
+
+
 class SubmitVerdict(Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """Either `accepted`, or `error` with what a single request would have been refused with."""
+    """Either `accepted`, or `error` with what a single request would have been refused with.
+
+    IDEMPOTENCY_CONFLICT can come with `earlier`.
+    """
 
     accepted: TaskSubmitted | UnsetType = UNSET
     error: ErrorBody | UnsetType = UNSET
+    earlier: EarlierTask | UnsetType = UNSET
 
 
 class SubmitVerdicts(Struct, frozen=True, kw_only=True):

@@ -41,7 +41,8 @@ Time = Annotated[
 Version = Annotated[str, Meta(pattern="^[1-9][0-9]{0,19}" + END, max_length=20)]
 Code = Annotated[str, Meta(pattern="^[A-Z][A-Z0-9_]*" + END, min_length=1, max_length=64)]
 LabelValue = Annotated[str, Meta(max_length=128)]
-Labels = Annotated[dict[Name, LabelValue], Meta(max_length=8)]
+LABELS_MAX = 8
+Labels = Annotated[dict[Name, LabelValue], Meta(max_length=LABELS_MAX)]
 Window = Annotated[int, Meta(ge=1, le=_LIMITS.window_max)]
 
 DAY_MS = 86_400_000

@@ -25,6 +25,7 @@ from orbit.protocol.http.batch import (
     ReadTasks,
     ReadVerdicts,
     SubmitEntry,
+    SubmitVerdict,
     SubmitVerdicts,
     TaskSubmitted,
 )
@@ -209,7 +210,7 @@ class TaskCalls:
             return None
         if len(answer.verdicts) != len(entries):
             raise InvalidResponse("the answer does not have one verdict for each task")
-        answers = [_either(one.accepted, one.error) for one in answer.verdicts]
+        answers = list(map(_submitted, answer.verdicts))
         return await self._without_traces(entries, answers)
 
     async def _without_traces(
@@ -288,6 +289,13 @@ def _accepted(submitted: TaskSubmitted, entry: _Entry) -> TaskAccepted | None:
         return None
     payload = Raw(bytes(entry.payload).strip())  # whitespace around it is not part of it
     return TaskAccepted(task=Task(**asdict(submitted.task), payload=payload), created=True)
+
+
+def _submitted(verdict: SubmitVerdict) -> SubmitResult:
+    answer = _either(verdict.accepted, verdict.error)
+    if isinstance(answer, HTTPError):
+        answer.earlier = verdict.earlier or None
+    return answer
 
 
 def _either(answer: T | UnsetType, error: ErrorBody | UnsetType) -> T | HTTPError:

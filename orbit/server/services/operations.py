@@ -36,6 +36,14 @@ class Seen(Exception):
         self.receipt = receipt
 
 
+class Conflict(ApiError):
+    """The operation key already has a resource, with other content."""
+
+    def __init__(self, resource_id: str) -> None:
+        super().__init__(ErrorCode.IDEMPOTENCY_CONFLICT, "the operation key was already used with other content")
+        self.resource_id = resource_id
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
     """An operation. If it is new, its receipt gets `resource_id`.
@@ -135,7 +143,7 @@ def same_content(operation: Operation, receipt: tuple[str, str]) -> str:
     """Return the resource of an existing receipt. Raises ApiError IDEMPOTENCY_CONFLICT if its content is different."""
     digest, resource_id = receipt
     if digest != operation.content_sha256 and digest not in operation.earlier_sha256:
-        raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the operation key was already used with other content")
+        raise Conflict(resource_id)
     return resource_id
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import UNSET
 
+from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.batch import (
     ReadTasks,
@@ -28,7 +29,9 @@ from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.trace import TraceContext
 from orbit.server.offload import offload
+from orbit.server.services.operations import Conflict
 from orbit.server.services.tasks import read, submit
+from orbit.server.services.tasks.earlier import compare
 from orbit.server.web.errors import Refusals
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint
 
@@ -53,7 +56,7 @@ async def _submit_tasks(call: Call) -> Answer:
     results = [one if isinstance(one, InvalidValue) else next(made) for one in checked]
     refusals = Refusals(call.request_id)
 
-    async def earlier(task_id: str) -> SubmitVerdict:
+    async def repeated(task_id: str) -> SubmitVerdict:
         try:
             task = await read.get_outline(call.platform, call.caller, task_id)
         except Exception as error:  # noqa: BLE001 - the others have their verdicts
@@ -61,7 +64,7 @@ async def _submit_tasks(call: Call) -> Answer:
         return SubmitVerdict(accepted=TaskSubmitted(task=task, created=False))
 
     again = {one for one in results if isinstance(one, str)}
-    known = dict(zip(again, await asyncio.gather(*map(earlier, again)), strict=True))
+    known = dict(zip(again, await asyncio.gather(*map(repeated, again)), strict=True))
 
     def verdict(one: TaskRow | str | Exception) -> SubmitVerdict:
         if isinstance(one, str):
@@ -70,7 +73,20 @@ async def _submit_tasks(call: Call) -> Answer:
             return SubmitVerdict(error=refusals.body(one))
         return SubmitVerdict(accepted=TaskSubmitted(task=read.outline_of(one), created=True))
 
-    return Answer(SubmitVerdicts(verdicts=list(map(verdict, results))))
+    verdicts = list(map(verdict, results))
+    conflicts = {
+        number: (result.resource_id, one[1].request)
+        for number, (one, result) in enumerate(zip(checked, results, strict=True))
+        if isinstance(result, Conflict) and not isinstance(one, InvalidValue)
+    }
+    try:
+        earlier = await compare(call.platform, call.caller, list(conflicts.values()))
+        for number, task in zip(conflicts, earlier, strict=True):
+            verdicts[number] = SubmitVerdict(error=verdicts[number].error, earlier=task or UNSET)
+    except DatabaseError as error:  # a conflict without its comparison would pass for one with another handler
+        for number in conflicts:
+            verdicts[number] = SubmitVerdict(error=refusals.body(error))
+    return Answer(SubmitVerdicts(verdicts=verdicts))
 
 
 def _check(entries: Sequence[Raw], documents: Sequence[Any], limits: Limits) -> list[_Checked | InvalidValue]:

@@ -31,3 +31,17 @@ class Flow(TransactionTestCase):
     def test_submit_needs_a_transaction(self):
         with self.assertRaises(TransactionManagementError):
             count.submit(key="alone")
+
+    def test_a_task_without_a_key_runs_each_time_and_a_known_key_once(self):
+        with transaction.atomic():
+            keys = [count.submit(), count.submit()]
+            self.assertEqual(count.submit(key=keys[0], max_attempts=3), keys[0])
+        self.assertEqual(count.result(keys[0]).state, "PENDING")
+        self.assertEqual([one.key for one in run_tasks_sync(app)], keys)
+        self.assertEqual([(one.state, one.result) for one in map(count.result, keys)], [("SUCCEEDED", 0)] * 2)
+        self.assertIsNone(broken.result(keys[0]))
+
+    async def test_async_code_reads_a_result(self):
+        await sync_to_async(submit)(broken, "broken")
+        await run_tasks(app, raise_errors=False)
+        self.assertEqual((await broken.aresult("broken")).state, "NEEDS_REVIEW")

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 from django.db import connection, transaction
+from django.db.models.signals import post_save
 from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.test import TransactionTestCase, override_settings
@@ -28,9 +29,9 @@ def ran(result):
     return result
 
 
-def execute(text, *values):
+def execute(text, *values, **named):
     with connection.cursor() as cursor:
-        cursor.execute(text, values)
+        cursor.execute(text, named or values)
         return [dict(zip([one[0] for one in cursor.description], row, strict=True)) for row in cursor.fetchall()]
 
 
@@ -71,6 +72,33 @@ class Enqueueing(TransactionTestCase):
             apply_sync(results, make_event(handler=handler, key="kept"))
         self.assertEqual([one.payload["args"] for one in submitted_sync()], [["kept"], ["kept"]])
 
+    def test_a_replay_enqueues_the_same_tasks_from_a_signal_and_from_on_commit(self):
+        def saved(instance, **_):
+            ids.append(work.echo.enqueue(instance.pk).id)
+            transaction.on_commit(lambda: ids.append(work.echo.enqueue("committed").id))
+
+        def store(tx, event):
+            Note.objects.create(text=new_id())
+
+        ids, events = [], [make_event(), make_event()]
+        post_save.connect(saved, Note)
+        self.addCleanup(post_save.disconnect, saved, Note)
+        for _ in range(2):
+            for event in events:
+                self.assertEqual(apply_sync(store, event), "applied")
+            with connection.cursor() as cursor:
+                cursor.execute("DELETE FROM receiver_inbox")
+                cursor.execute("DELETE FROM receiver_task_views")
+        self.assertEqual(ids[4:], ids[:4])
+        self.assertEqual(sorted(one.key for one in submitted_sync()), sorted(ids[:4]))
+
+    def test_a_batch_function_is_told_that_a_replay_would_enqueue_again(self):
+        results = Router()
+        results.on("many", batch=True)(lambda tx, events: work.echo.enqueue())
+        with self.assertWarnsRegex(RuntimeWarning, "work.echo"):
+            apply_sync(results, make_event(handler="many"))
+        self.assertEqual(len(submitted_sync()), 1)
+
     def test_priorities_keep_their_order(self):
         for priority in (-100, -76, -75, -25, -1, 0, 1, 20, 21, 81, 100):
             work.echo.using(priority=priority).enqueue()
@@ -100,6 +128,10 @@ class Enqueueing(TransactionTestCase):
         self.assertRaisesMessage(InvalidTaskBackend, "idempotent", Backend, "x", {"OPTIONS": {"idempotent": "no"}})
         self.assertIn("max_attempts", Backend("x", {"OPTIONS": {"max_attempts": 0}}).check()[0].msg)
         self.assertEqual(task_backends["again"].check(), [])
+        self.assertEqual(Backend("x", {"OPTIONS": None}).check(), [])
+        self.assertEqual(Backend("x", {"OPTIONS": {"labels": dict.fromkeys("abcdef", "x")}}).check(), [])
+        seven = {"OPTIONS": {"labels": dict.fromkeys("abcdefg", "x")}}
+        self.assertRaisesMessage(InvalidTaskBackend, "at most 6", Backend, "x", seven)
 
 
 class Running(TransactionTestCase):
@@ -200,5 +232,6 @@ class Reading(TransactionTestCase):
         for _ in range(10):
             work.echo.enqueue()
         run_tasks_sync(app)
-        plan = execute(f"EXPLAIN FORMAT=TRADITIONAL {task_results._READ}", "task-result-view", self.result.id, "x")
+        wanted = {"name": "task-result-view", "key": self.result.id, "handler": "x"}
+        plan = execute(f"EXPLAIN FORMAT=TRADITIONAL {task_results._READ}", **wanted)
         self.assertEqual([(row["key"], row["rows"]) for row in plan], [("PRIMARY", 1)] * 3)

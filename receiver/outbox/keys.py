@@ -1,0 +1,47 @@
+"""The key of a task that is submitted without one. No I/O.
+
+Such a task normally gets a new key, and so always runs. But a replay calls a result function again, and what that
+submits must then be the tasks that Orbit already has. So there, the key follows from the event. It does not follow from
+the payload, because an `AUTO_INCREMENT` number or a time in it would differ in the replay.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Final
+
+from orbit.protocol.json.values import new_id
+from receiver.handler.origin import ORIGIN, NotDerivable
+
+_PREFIX: Final = "de71bed0"
+"""Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
+_DERIVED: Final = re.compile(_PREFIX + "[0-9a-f]{24}")
+
+
+class DerivedKey(str):
+    """A key that was just derived. The first task that is written with it counts, whatever the payload of a later one.
+
+    It is a class, because an application can also pass such a text as its own key, as in `key=event.key`.
+    """
+
+    __slots__ = ()
+
+
+def key_for(name: str) -> str:
+    """Return the key for a task of this name that has none. Raises NotDerivable."""
+    if (origin := ORIGIN.get()) is None or origin.over:
+        return new_id()
+    if origin.event_id is None:
+        raise NotDerivable(
+            f"{name}: a batch function gets other lists in a replay, so no key can be derived for its tasks, and they"
+            " would run again; give each a key that follows from its event"
+        )
+    # Stored keys depend on this text, so it may never change.
+    text = f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.numbers[name])}"
+    return DerivedKey(_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
+
+
+def is_derived(key: str) -> bool:
+    """Whether a stored key was derived from an event."""
+    return _DERIVED.fullmatch(key) is not None
