@@ -13,6 +13,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
+from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -40,7 +42,7 @@ def _is_ordinary(value: object) -> bool:
     while level:
         below: list[Any] = []
         for one in level:
-            kind = type(one)
+            kind: Any = type(one)
             if kind is dict:
                 below += one.values()
             elif kind is list or kind is tuple:
@@ -48,18 +50,24 @@ def _is_ordinary(value: object) -> bool:
             elif kind is float:
                 if not math.isfinite(one):
                     return False
-            elif (names := fields_of(kind)) is not None:
-                if is_model(kind):
-                    return False
-                # msgspec leaves out the private fields of attrs, so those may even contain the value itself.
-                skips = hasattr(kind, "__attrs_attrs__")
-                below += [getattr(one, name, None) for name in names if not (skips and name[0] == "_")]
+            elif (names := _written_fields(kind)) is not None:
+                below += map(getattr, repeat(one), names, repeat(None))
+            elif is_model(kind):
+                return False
             elif (meant := _meant(one)) is not one:
                 below.append(meant)
             elif isinstance(one, set | frozenset | dict | list | tuple) or was_number(one):
                 return False
         level = [one for one in below if type(one) not in _SIMPLE]
     return True
+
+
+@lru_cache(maxsize=1_024)
+def _written_fields(kind: Any) -> tuple[str, ...] | None:
+    """Return the attributes that msgspec writes. It leaves out the private ones of attrs, which may form a circle."""
+    if (names := fields_of(kind)) is None or is_model(kind):
+        return None
+    return tuple(name for name in names if not (name[0] == "_" and hasattr(kind, "__attrs_attrs__")))
 
 
 def _meant(value: Any) -> Any:
