@@ -13,7 +13,6 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.handler.router import NoRoute
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
     REPAIR_HANDLER,
@@ -86,7 +85,7 @@ class DeliveryHandler:
                         continue
                     for delivery, entry in zip(those, entries, strict=True):
                         self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
-                        if isinstance(decision.error, HandlerFailed) and counts_against_handler(decision.error):
+                        if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
                             # A failure is not new if another event was applied meanwhile. Failing events are tried
                             # last, so they fail in a row even if the handler works for all others.
                             new = entry.epoch == 1 and self._tally.last_applied == applied
@@ -122,7 +121,8 @@ class DeliveryHandler:
             return
         facts = _facts(error) | _about(entry)
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
-        if isinstance(decision, Release) and not decision.uses_attempt and not for_outage:
+        postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
+        if isinstance(decision, Release) and postponed and not for_outage:
             if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
                 facts["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
@@ -161,11 +161,6 @@ class DeliveryHandler:
             assert isinstance(storage, tracing.Span)
             spans.append((span, storage))
         return spans
-
-
-def counts_against_handler(failure: HandlerFailed) -> bool:
-    """Whether a failure says that the handler is broken. A type without a route may just be of a newer release."""
-    return not isinstance(failure.error, NoRoute)
 
 
 def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], begun: float) -> None:

@@ -3,6 +3,10 @@
 A restart may bring new code, so it makes all of them due. After that, the receiver now and then reads one event of each
 cause from Orbit and tries it without a delivery. If that is stored, the others of its cause become due. Neither way
 uses an attempt.
+
+During a deploy, a process of the older release refuses results of a new type, and Orbit may send them to it again and
+again. So a process that knows the type does not wait for a delivery: it finds them in the quarantine and stores them.
+Whoever gets the delivery later acknowledges a duplicate.
 """
 
 from __future__ import annotations
@@ -17,26 +21,31 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
-from receiver.consume.deliveries import counts_against_handler, report_stored
+from receiver.consume.deliveries import report_stored
 from receiver.inbox.access import if_migrated
 from receiver.inbox.decision import Acknowledge
-from receiver.inbox.outcome import HandlerFailed
+from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute
 from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED
+from receiver.quarantine.rows import MOST
 from receiver.restore.deliveries import discarded_in_orbit, frozen
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from typing import Never
 
+    from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
-    from receiver.inbox.queue import InboxQueue
+    from receiver.inbox.queue import FinalDecision, InboxQueue
     from receiver.observe.tally import Tally
     from receiver.quarantine.rows import Quarantine
 
 EVERY_S: Final = 15.0
+TAKE_OVER_S: Final = 1.0
 CAUSES: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
+AT_ONCE: Final = 64
+"""So many events are taken over together, which limits their memory."""
 
 _log: Final = get_logger(__name__)
 
@@ -65,10 +74,47 @@ class EarlyRetry:
             await self._make_due(None)
 
     async def run(self) -> Never:
-        """Try one failed event of each cause every EVERY_S seconds, and copy Orbit's discards into the quarantine.
+        """Retry until cancelled. Safe to cancel."""
+        async with asyncio.TaskGroup() as group:
+            if self._queue.has_handler:
+                group.create_task(self._keep_taking_over(), name="receiver-take-over")
+            await self._keep_trying_causes()
+        raise AssertionError("both loops only end with an exception")
 
-        Safe to cancel.
-        """
+    async def _keep_taking_over(self) -> Never:
+        """Try each event once that a receiver has refused for its type, if this one knows the type."""
+        seen: set[str] = set()
+        while True:
+            await asyncio.sleep(TAKE_OVER_S)
+            with suppress(OrbitError, DatabaseError):  # the other loop reports what does not pass
+                kept = set() if self._queue.health.outage else await if_migrated(self._quarantine.open_ids()) or set()
+                seen = kept - await self._take_over(kept - seen)
+
+    async def _take_over(self, delivery_ids: set[str]) -> set[str]:
+        """Look at these entries of the quarantine. Return those that could not be decided now."""
+        if not delivery_ids:
+            return set()
+        unknown = {
+            one.event_id: one.delivery_id
+            for one in await self._quarantine.waiting(2 * MOST)
+            # A stored detail begins with the class of the exception, in all releases.
+            if one.delivery_id in delivery_ids and one.event_id and one.detail.startswith(NoRoute.__name__)
+        }
+        if not unknown:
+            return set()
+        if not (await self._client.get_subscription(self._subscription_id)).enabled:
+            return set(unknown.values())
+        discarded = await discarded_in_orbit(self._client, self._subscription_id, unknown.values())
+        wanted, undecided = [name for name in unknown if unknown[name] not in discarded], set()
+        for at in range(0, len(wanted), AT_ONCE):
+            read = frozen(self._client, self._subscription_id, wanted[at : at + AT_ONCE])
+            for event_id, decision in (await self._try([one async for one in read if self._queue.knows(one)])).items():
+                if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
+                    undecided.add(unknown[event_id])
+        return undecided
+
+    async def _keep_trying_causes(self) -> Never:
+        """Try one failed event of each cause every EVERY_S seconds, and copy Orbit's discards into the quarantine."""
         failing = True
         while True:
             await asyncio.sleep(EVERY_S)
@@ -91,22 +137,27 @@ class EarlyRetry:
         if not (await self._client.get_subscription(self._subscription_id)).enabled:
             return True  # who pauses a subscription expects that nothing is stored
         causes = {one.event_id: one.cause for one in random.sample(groups, min(CAUSES, len(groups)))}
+        events = [one async for one in frozen(self._client, self._subscription_id, list(causes))]
+        for event_id, decision in (await self._try(events, largest_group=1)).items():
+            if isinstance(decision, Acknowledge):
+                await self._make_due(causes[event_id])
+        return True
+
+    async def _try(self, events: list[Event], largest_group: int = AT_ONCE) -> dict[str, FinalDecision]:
+        """Store events without their deliveries. Return the decisions by the events' ids."""
         begun, deadline = time.monotonic(), lease_clock.now() + EVERY_S
         entries = [
-            Entry(event=event, deadline=deadline, low_priority=True, largest_group=1)
-            async for event in frozen(self._client, self._subscription_id, list(causes))
+            Entry(event=one, deadline=deadline, low_priority=True, largest_group=largest_group) for one in events
         ]
-        repaired = []
+        found: dict[str, FinalDecision] = {}
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
                 if isinstance(decision, Acknowledge):
                     report_stored(self._tally, decision, decided, begun)
-                    repaired += [causes[one.event.event_id] for one in decided]
-                elif isinstance(decision.error, HandlerFailed) and counts_against_handler(decision.error):
+                elif isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
                     self._tally.handler_failed(decision.error.cause, new=False)
-        for cause in repaired:
-            await self._make_due(cause)
-        return True
+                found |= {one.event.event_id: decision for one in decided}
+        return found
 
     async def _make_due(self, cause: str | None) -> None:
         if count := await self._client.retry_failed(self._subscription_id, cause=cause):

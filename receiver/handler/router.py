@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
 from orbit.runtime.extras import load
 from receiver.handler.function import Function, unsuitable
+from receiver.inbox.outcome import NoRoute as NoRoute  # noqa: PLC0414 - exported
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -18,13 +19,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 OTHERS: Final = "*"
 STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
-
-
-class NoRoute(LookupError):
-    """The router has neither a function for the type of a task, nor ignores it."""
-
-    def __str__(self) -> str:
-        return "the router has no function for this type of task: add one with on(), or ignore() the type"
 
 
 class Router:

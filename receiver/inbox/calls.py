@@ -74,6 +74,9 @@ class NeedsSavepoint(Exception):
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them."""
 
+    def _function(self, event: Event) -> object:
+        """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
+
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Divide the events into one list for each call. Events that need no call are left out."""
 
@@ -90,6 +93,16 @@ class Dispatcher(Protocol):
 
         With None, as after a cancellation, only free what the calls hold.
         """
+
+
+def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
+    """Return the failure of an event whose type of task the handler does not know, or None. This calls nothing."""
+    try:
+        if on_result is not None:
+            on_result._function(event)  # noqa: SLF001 - a part of the protocol
+    except HandlerFailed as error:
+        return error
+    return None
 
 
 class Calls:

@@ -19,7 +19,7 @@ from orbit.mysql.errors import (
     Stage,
     classify_application,
 )
-from receiver.inbox.outcome import Applied, EventRefused, Outcome
+from receiver.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
 
 LARGEST_GROUP: Final = 256
 SHORTEST_TRY_S: Final = 0.5
@@ -163,6 +163,9 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
         return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
         return _after_database_failure(state, verdict, conditions)
+    if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
+        # Nothing was tried, so no attempt is used. The delay grows with the leases instead, in case nobody knows it.
+        return Release(verdict.outcome, verdict, False, retry_delay(state.epoch))
     outcome = verdict.outcome if isinstance(verdict, EventRefused) else Outcome.UNAVAILABLE
     return Release(outcome, verdict, True, retry_delay(state.attempt))
 

@@ -125,6 +125,13 @@ REPAIR_HANDLER: Final = "repair your handler; if you change its code, restart th
 """
 
 
+class NoRoute(LookupError):
+    """The router has neither a function for the type of a task, nor ignores it."""
+
+    def __str__(self) -> str:
+        return "the router has no function for this type of task: add one with on(), or ignore() the type"
+
+
 class HandlerFailed(EventRefused):
     """Your own function raised an exception, or one of its statements failed with `errno`. `line` is in your code.
 
@@ -149,6 +156,11 @@ class HandlerFailed(EventRefused):
         self.exception = exception
         self.line = line
         self.errno = errno
+
+    @property
+    def unknown_type(self) -> bool:
+        """Whether the handler does not know the type of the task. A process of a newer release may know it."""
+        return isinstance(self.error, NoRoute)
 
     @property
     def signature(self) -> str:

@@ -2,7 +2,8 @@
 
 1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
-3. Events that were delivered before, or must run alone, have a low priority: they get at most half of the transactions.
+3. Events that were delivered before, must run alone, or are of an unknown type have a low priority: they share no
+   transaction with the others, and get at most half of the transactions.
 4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try.
 5. After a deadlock, there is one transaction at a time for a while.
 
@@ -25,7 +26,7 @@ from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, 
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import log_each
-from receiver.inbox.calls import Calls, Pace
+from receiver.inbox.calls import Calls, Pace, refusal
 from receiver.inbox.decision import (
     LARGEST_GROUP,
     Acknowledge,
@@ -130,6 +131,15 @@ class InboxQueue:
         if self._running:
             await asyncio.wait(self._running)
 
+    @property
+    def has_handler(self) -> bool:
+        """Whether stored events are passed to a handler."""
+        return self._store.on_result is not None
+
+    def knows(self, event: Event) -> bool:
+        """Whether the type of the event's task is no reason to refuse it."""
+        return refusal(self._store.on_result, event) is None
+
     async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
         """Add events, and yield each final decision with its entries, without waiting for the others.
 
@@ -140,6 +150,7 @@ class InboxQueue:
         caller, left, now = _Caller(), len(entries), lease_clock.now()
         for entry in entries:
             entry.caller = caller
+            entry.low_priority |= not self.knows(entry.event)
             entry.schedule(now)
         self._waiting.extend(entries)
         asyncio.get_running_loop().call_soon(self._start)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
-from receiver.inbox.calls import Calls
+from receiver.inbox.calls import Calls, refusal
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.schema import SHAPES
@@ -116,7 +116,8 @@ class Store:
     async def apply_group(self, events: Sequence[Event], deadline: float, calls: Calls | None) -> list[Verdict]:
         """Store events of different tasks together, until `deadline` on the loop's clock.
 
-        Return a verdict for each, which can be an InvalidEvent or a conflict. Raise the other errors of `apply`.
+        Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
+        task. Raise the other errors of `apply`.
         """
         records = []
         verdicts: dict[str, Verdict] = {}
@@ -205,6 +206,9 @@ class Store:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
+            # Only now, because a duplicate or a stale event needs no function. Before any call, so that none is in vain.
+            if unknown := {one.event_id: error for one in events if (error := refusal(self.on_result, one))}:
+                raise _Conflicts(unknown)
             await calls.handle(transaction, events)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)

@@ -33,6 +33,12 @@ RENEWED_AFTER_SHARE: Final = 1 / 3
 """A lease is renewed after this share of its time."""
 
 
+def _without_delay(release: Released) -> Released:
+    """A failure then counts as started, because it would otherwise come again at once, and without end."""
+    failed = release.delay is not None and release.delay.cause is not None
+    return replace(release, started=release.started or failed, delay=None)
+
+
 class EventConnection:
     """One consumer's connection. `read()` must run while it is used. Errors are those of `Conversation`."""
 
@@ -79,7 +85,7 @@ class EventConnection:
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
         if not self._delays:  # such a node would refuse the release
-            releases = [replace(one, delay=None) for one in releases]
+            releases = [_without_delay(one) for one in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts
 

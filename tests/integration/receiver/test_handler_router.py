@@ -128,3 +128,17 @@ async def test_a_locked_row_does_not_keep_the_rest_of_a_batch_from_being_stored(
     await holding
     assert [one.key for one in waiting] == ["1"]
     assert await notes(receiver) == {"0", "2", "3"}
+
+
+async def test_results_of_an_unknown_type_use_no_attempt_and_do_not_split_the_batch_of_others(receiver):
+    lists = []
+    events = [event_of(n, key=str(n), handler="newer" if n % 2 else "count") for n in range(8)]
+    decided = await decisions(receiver.queue(batches(lists), dsn=receiver.dsns.admin), events)
+    assert [sorted(one) for one in lists] == [["0", "2", "4", "6"]]
+    assert {(decided[key].uses_attempt, decided[key].delay_s) for key in "1357"} == {(False, 1)}
+
+
+async def test_a_result_of_an_unknown_type_is_acknowledged_if_another_receiver_has_stored_it(receiver):
+    await decisions(receiver.queue(batches([]), dsn=receiver.dsns.admin), counts(1))
+    decided = await decisions(receiver.queue(Router(), dsn=receiver.dsns.admin), counts(1))
+    assert decided["0"].applied.duplicate

@@ -9,8 +9,9 @@ from orbit.sdk import OrbitClient
 from receiver import App
 from receiver.app.start import declare_schedules
 from receiver.settings import load_consume
+from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.process import ReceiverProcess, message, outcome, until_deliveries
 
 
 async def start(variables, **options):
@@ -53,3 +54,38 @@ async def test_results_of_an_unknown_type_are_kept_and_leave_the_process_ready(v
         await eventually(lambda: shop.sql("SELECT 1 FROM receiver_quarantine"), lambda rows: len(rows) == 3)
         assert (await http.get(f"http://{address}/readyz")).json()["checks"]["handler"] == "ok"
     assert await shop.sql("SELECT 1 FROM receiver_inbox") == []
+
+
+def work(release, variables):
+    return ReceiverProcess("work", f"tests.support.receiver.releases:{release}", variables=variables)
+
+
+async def test_a_new_process_stores_what_an_old_one_has_refused_without_a_delivery(variables, shop, platform_dsn):
+    async with work("old", variables) as old, OrbitClient.from_environment(variables) as client:
+        subscription_id = (await old.logged(message("consuming")))[0]["subscription_id"]
+        task = await client.submit("jobs.added", None, key="a")
+        await task.cancel()
+        await old.logged(outcome("handler_failed"))
+        (waiting,) = await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["spent"])
+        assert waiting["attempts"] == 0
+        await eventually(lambda: shop.sql("SELECT 1 FROM receiver_quarantine"), bool)
+    # Without a cause, no start and no repair makes the delivery due.
+    await named_rows(
+        platform_dsn,
+        "UPDATE deliveries SET state = 'LEASED', spent = 3, cause = NULL, lease_until = '2100-01-01'"
+        " WHERE subscription_id = %s",
+        subscription_id,
+    )
+    async with work("new", variables) as new:
+        assert (await new.logged(outcome("applied")))[0]["delivery_attempt"] == 0
+    assert await shop.notes() == [("a", "new")]
+
+
+async def test_one_payload_version_keeps_the_schedule_that_another_switches_off(variables):
+    app = App()
+    app.task("sync", payload_version="v2", every_s=600)(lambda: None)
+    app.task("sync", payload_version="v1", every_s=None)(lambda: None)
+    async with OrbitClient.from_environment(variables) as client:
+        for _ in range(2):
+            await declare_schedules(app, load_consume(variables))
+            assert (await client.get_schedule("sync")).task.payload_version == "v2"
