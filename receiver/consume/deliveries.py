@@ -12,6 +12,7 @@ from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommit
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
+from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
@@ -176,7 +177,8 @@ def _ending(decision: Release | Pause) -> Exception:
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error
-    return RetryLater(decision.delay_s, started=decision.uses_attempt, cause=_cause(decision))
+    later = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
+    return later(decision.delay_s, started=decision.uses_attempt, cause=_cause(decision))
 
 
 def _cause(decision: Release) -> str | None:

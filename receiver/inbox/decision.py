@@ -163,6 +163,10 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
         return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
         return _after_database_failure(state, verdict, conditions)
+    return _refused(state, verdict)
+
+
+def _refused(state: RetryState, verdict: Exception) -> Release:
     if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
         # Nothing was tried, so no attempt is used. The delay grows with the leases instead, in case nobody knows it.
         return Release(verdict.outcome, verdict, False, retry_delay(state.epoch))

@@ -206,7 +206,7 @@ class Store:
             await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
-            # Only now, because a duplicate or a stale event needs no function. Before any call, so that none is in vain.
+            # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
             if unknown := {one.event_id: error for one in events if (error := refusal(self.on_result, one))}:
                 raise _Conflicts(unknown)
             await calls.handle(transaction, events)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final, Never
 
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.frames import (
     VOCABULARY,
     Ack,
@@ -33,10 +34,14 @@ RENEWED_AFTER_SHARE: Final = 1 / 3
 """A lease is renewed after this share of its time."""
 
 
+class NeededDelay(Delay):
+    """A delay that is worth an attempt. A node without delays only holds back a delivery that has started."""
+
+    __slots__ = ()
+
+
 def _without_delay(release: Released) -> Released:
-    """A failure then counts as started, because it would otherwise come again at once, and without end."""
-    failed = release.delay is not None and release.delay.cause is not None
-    return replace(release, started=release.started or failed, delay=None)
+    return replace(release, started=release.started or isinstance(release.delay, NeededDelay), delay=None)
 
 
 class EventConnection:

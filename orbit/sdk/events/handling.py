@@ -23,6 +23,7 @@ from orbit.protocol.trace import TraceContext
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidConfiguration, Unavailable
 from orbit.sdk.events.book import Book, Held
+from orbit.sdk.events.connection import NeededDelay
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.forks import leave_child
 from orbit.sdk.usercode.functions import is_awaitable, returns_nothing, yields
@@ -84,6 +85,10 @@ class RetryLater(Exception):
             raise ValueError("delay_s: must be a number")
         self.started = started
         self.cause = None if cause is None else as_cause(str(cause))
+
+
+class NeverAtOnce(RetryLater):
+    """For a delivery that would be refused again without end. If the node knows no delays, it uses an attempt."""
 
 
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]
@@ -267,7 +272,7 @@ def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
         started, longest = any(bool(one.started) for one in group), max(group, key=lambda one: one.delay_s)
         # The attributes may have been changed, and the platform ends the connection after an invalid value.
         checked = RetryLater(longest.delay_s, cause=longest.cause)
-        delay = Delay(math.ceil(checked.delay_s * 1000), checked.cause)
+        delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(math.ceil(checked.delay_s * 1000), checked.cause)
     except BaseException:  # noqa: BLE001 - a subclass can lack the attributes, or have properties that raise
         return None
     return started, delay if started or delay != Delay(0) else None

@@ -6,6 +6,7 @@ import pytest
 
 from orbit.protocol.events.delays import Delay
 from orbit.sdk import DeliveryState, OrbitClient, RetryLater
+from orbit.sdk.events.handling import NeverAtOnce
 from orbit.server.services.events import failures
 from tests.support.platform.clients import cancelled, saved, states, subscribe
 from tests.support.processes.waiting import eventually
@@ -80,6 +81,8 @@ async def test_failures_wait_outside_the_window_and_return_in_half_of_the_consum
         (ExceptionGroup("", [RetryLater(1, started=False), KeyError()]), True, {"started": True}),
         (RetryLater(1, cause="x"), False, {"started": True}),
         (RetryLater(1, started=False, cause="x"), False, {"started": False}),
+        (NeverAtOnce(1, started=False), True, {"started": False, "delay_ms": 1000}),
+        (NeverAtOnce(1, started=False), False, {"started": True}),
     ],
 )  # fmt: skip
 async def test_what_the_release_says(error, delays, sent):

@@ -6,6 +6,7 @@ import pytest
 
 from orbit.mysql.errors import unconfirmed_behind
 from orbit.runtime import lease_clock
+from receiver.handler.call import Handler
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
 from receiver.inbox.queue import Entry, InboxQueue
@@ -140,7 +141,7 @@ async def test_a_discarded_event_never_reaches_the_store(handler):
         return {an_id(1)} & {*event_ids}
 
     script = Scripted(FIRST)
-    script.on_result = print if handler else None
+    script.on_result = Handler(lambda tx, event: None) if handler else None
     async with InboxQueue(script, find_discarded=discarded) as queue:
         first, second = await decisions(queue, *(entry(number, low_priority=not handler) for number in (1, 2)))
     assert (type(first.error), second, script.groups) == (Discarded, Acknowledge(FIRST), [[an_id(2)]])
