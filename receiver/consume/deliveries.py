@@ -12,8 +12,8 @@ from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommit
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
+from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.handler.router import NoRoute
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
     REPAIR_HANDLER,
@@ -86,7 +86,7 @@ class DeliveryHandler:
                         continue
                     for delivery, entry in zip(those, entries, strict=True):
                         self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
-                        if isinstance(decision.error, HandlerFailed) and counts_against_handler(decision.error):
+                        if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
                             # A failure is not new if another event was applied meanwhile. Failing events are tried
                             # last, so they fail in a row even if the handler works for all others.
                             new = entry.epoch == 1 and self._tally.last_applied == applied
@@ -122,7 +122,8 @@ class DeliveryHandler:
             return
         facts = _facts(error) | _about(entry)
         for_outage = self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
-        if isinstance(decision, Release) and not decision.uses_attempt and not for_outage:
+        postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
+        if isinstance(decision, Release) and postponed and not for_outage:
             if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
                 facts["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **facts}
@@ -163,11 +164,6 @@ class DeliveryHandler:
         return spans
 
 
-def counts_against_handler(failure: HandlerFailed) -> bool:
-    """Whether a failure says that the handler is broken. A type without a route may just be of a newer release."""
-    return not isinstance(failure.error, NoRoute)
-
-
 def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry], begun: float) -> None:
     """Count and log events that are committed. `begun` is a time of `time.monotonic()`."""
     for one in entries:
@@ -181,7 +177,8 @@ def _ending(decision: Release | Pause) -> Exception:
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error
-    return RetryLater(decision.delay_s, started=decision.uses_attempt, cause=_cause(decision))
+    later = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
+    return later(decision.delay_s, started=decision.uses_attempt, cause=_cause(decision))
 
 
 def _cause(decision: Release) -> str | None:
