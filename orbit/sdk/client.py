@@ -157,13 +157,13 @@ class OrbitClient(ScheduleMethods):
         concurrency_key: str | None = None,
         timeout_s: float | timedelta = 3_600,
         attempt_timeout_s: float | timedelta = 300,
-        delay_s: float | timedelta = 0,
+        delay_s: float | timedelta | None = 0,
         not_before: datetime | None = None,
         patience_s: float | timedelta = 30,
     ) -> TaskHandle:
         """Submit a task to the credentials' queue. Return a handle to wait for its result.
 
-        `payload` is any value that msgspec can write as JSON. `key` is the operation key, such as the number of an
+        `payload` is a Pydantic model or whatever msgspec can write. `key` is the operation key, such as the id of an
         order. Safe to repeat with the same key and arguments, also from another process: this gives the same task.
         Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so the
         platform retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.

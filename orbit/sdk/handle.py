@@ -9,6 +9,7 @@ from typing import Any, TypeAlias, TypeVar, overload
 import msgspec
 
 from orbit.protocol.http.tasks import Task, TaskState
+from orbit.protocol.json.decoding import Decoder
 from orbit.sdk.errors import TaskNotSucceeded, UnexpectedResult
 
 T = TypeVar("T")
@@ -60,7 +61,7 @@ class TaskHandle:
     async def result(self, type: Any = Any, *, timeout: float | None = None) -> Any:  # noqa: A002, ASYNC109
         """Wait until the task has succeeded, and return what its handler returned.
 
-        `type` is a type for msgspec, such as a dataclass: the result is converted to it. Raises TaskNotSucceeded for
+        `type` is a dataclass, a model or another type: the result is converted to it. Raises TaskNotSucceeded for
         every other outcome, UnexpectedResult if the result does not have the type, and TimeoutError after `timeout`
         seconds. The task goes on after a TimeoutError, so call this again to wait longer.
         """
@@ -69,7 +70,7 @@ class TaskHandle:
             raise TaskNotSucceeded(task)
         data = b"null" if task.result is msgspec.UNSET else bytes(task.result)
         try:
-            return msgspec.json.decode(data, type=type)
+            return Decoder(type).decode(data)
         except msgspec.ValidationError:
             pass  # its text can contain the result
         raise UnexpectedResult(self.task_id)

@@ -88,7 +88,7 @@ class ScheduleMethods:
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float | timedelta | None = None,
+        timeout_s: float | timedelta = 3_600,
         attempt_timeout_s: float | timedelta = 300,
         delay_s: float | timedelta | None = 0,
         patience_s: float | timedelta = 30,

@@ -24,7 +24,7 @@ from orbit.sdk.usercode.standins import plain
 _LIMITS: Final = Limits()
 _YES: Final = frozenset({"true", "t", "yes", "y", "on", "1", "idempotent"})
 _NO: Final = frozenset({"false", "f", "no", "n", "off", "0", "none", "", "reconcile_only"})
-_TIMEOUT_MS: Final = 3_600_000
+TIMEOUT_S: Final = 3_600
 _LONGEST_MS: Final = {"timeout_s": 30 * DAY_MS, "attempt_timeout_s": DAY_MS}
 
 
@@ -40,16 +40,13 @@ def task_of(
     idempotent: bool = False,
     priority: int = 0,
     concurrency_key: str | None = None,
-    timeout_s: float | timedelta | None = None,
+    timeout_s: float | timedelta = TIMEOUT_S,
     attempt_timeout_s: float | timedelta = 300,
     delay_s: float | timedelta | None = 0,
     not_before: object = None,
     limits: Limits = _LIMITS,
 ) -> SubmitTask:
-    """Build the request, with the defaults of `OrbitClient.submit`. Raises InvalidRequest.
-
-    Without `timeout_s`, the task has an hour, or the time of one attempt if that is longer.
-    """
+    """Build the request, with the defaults of `OrbitClient.submit`. Raises InvalidRequest."""
     if not_before is not None and delay_s:
         raise InvalidRequest("give delay_s or not_before, not both")
     check_size(payload, limits)
@@ -66,7 +63,7 @@ def task_of(
         payload_version=_texts(payload_version, "payload_version"),
         payload=Raw(content),
         recovery_safety=RecoverySafety.IDEMPOTENT if _flag(idempotent, "idempotent") else RecoverySafety.RECONCILE_ONLY,
-        task_timeout_ms=max(_TIMEOUT_MS, attempt_ms) if timeout_s is None else _limit_ms(timeout_s, "timeout_s"),
+        task_timeout_ms=_limit_ms(timeout_s, "timeout_s"),
         retry=RetryPolicy(max_attempts=whole(max_attempts, "max_attempts"), attempt_timeout_ms=attempt_ms),
         priority=whole(priority, "priority"),
         concurrency_key=UNSET if concurrency_key is None else _texts(concurrency_key, "concurrency_key"),

@@ -12,7 +12,7 @@ from orbit.protocol.http.convert import convert
 from orbit.protocol.http.schedules import DeclareSchedule
 from orbit.protocol.http.tasks import Name
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
-from orbit.sdk.submission import task_of
+from orbit.sdk.submission import TIMEOUT_S, seconds, task_of
 from orbit.sdk.timing import check_cron, doubt_about_zone, timing_of
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import written
@@ -57,7 +57,15 @@ def merged(defaults: Options, given: Options) -> Options:
     """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
     if any(given.get(name) is not None for name in _STARTS):
         defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
-    return {**defaults, **given}
+    return _with_room({**defaults, **given})
+
+
+def _with_room(options: Any) -> Any:
+    """Let the default of `timeout_s` grow with `attempt_timeout_s`, which it would otherwise cut short."""
+    attempt_s = options.get("attempt_timeout_s")
+    if "timeout_s" in options or attempt_s is None or seconds(attempt_s, "attempt_timeout_s") <= TIMEOUT_S:
+        return options
+    return {**options, "timeout_s": attempt_s}
 
 
 def ends_schedule(options: TaskOptions) -> bool:
@@ -82,7 +90,7 @@ def schedule_of(name: str, handler: RegisteredHandler, options: TaskOptions) -> 
         raise InvalidConfiguration(f"task {name}: the name of a schedule has at most 64 characters") from None
     except InvalidRequest as error:
         raise InvalidConfiguration(f"{error}; give the schedule's tasks one with payload=") from None
-    return {"name": name, "handler": name, "payload": None, **options}
+    return {"name": name, "handler": name, "payload": None, **_with_room(options)}
 
 
 def _check_timing(name: str, options: TaskOptions) -> None:

@@ -99,7 +99,7 @@ class Handler:
         calls: dict[object, list[Event]] = {}
         for event in events:
             try:
-                function = self._function(event)
+                function = self.function_for(event)
             except HandlerFailed:
                 return [[event]]  # it fails the transaction, so no other call is worth making
             if function is not None:
@@ -121,7 +121,7 @@ class Handler:
         HandlerFailed for everything else. A call with callbacks for the transaction's outcome is added to `waiting`,
         also after an exception. Safe to cancel.
         """
-        function = self._function(events[0])
+        function = self.function_for(events[0])
         assert function is not None
         watch()
         moved: dict[Function, Exception | None] = {}
@@ -154,7 +154,8 @@ class Handler:
             for call in waiting:
                 call.close()
 
-    def _function(self, event: Event) -> Function | None:
+    def function_for(self, event: Event) -> Function | None:
+        """Return the function for an event, or None if it needs none. Raises HandlerFailed for an unknown type."""
         if isinstance(self._target, Function):
             return self._target
         try:

@@ -74,7 +74,7 @@ class NeedsSavepoint(Exception):
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them."""
 
-    def _function(self, event: Event) -> object:
+    def function_for(self, event: Event) -> object:
         """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
@@ -99,7 +99,7 @@ def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
     """Return the failure of an event whose type of task the handler does not know, or None. This calls nothing."""
     try:
         if on_result is not None:
-            on_result._function(event)  # noqa: SLF001 - a part of the protocol
+            on_result.function_for(event)
     except HandlerFailed as error:
         return error
     return None

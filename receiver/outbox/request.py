@@ -50,7 +50,7 @@ class Options(TypedDict, total=False):
     idempotent: bool
     priority: int
     concurrency_key: str | None
-    timeout_s: float | timedelta | None
+    timeout_s: float | timedelta
     attempt_timeout_s: float | timedelta
     delay_s: float | timedelta | None
     not_before: datetime | None

@@ -136,7 +136,7 @@ async def test_orbit_takes_a_key_with_other_options_for_its_task_but_not_with_an
     )
     async with application.receiver():
         rows = await application.until(same="submitted", payload="refused", name="refused")
-    assert rows["same"]["task_id"] == known["same"].task.task_id
+    assert rows["same"]["task_id"] == known["same"].task_id
     assert await application.tasks() == sorted(known)
 
 
