@@ -54,7 +54,8 @@ lint: $(installed) ## Check style, types and imports between packages
 	@ruff check .
 	@ruff format --check .
 	@mypy
-	@lint-imports
+	@lint-imports pyproject.toml
+	@lint-imports imports-at-start.toml
 
 .PHONY: test
 test: $(installed) ## Run the tests on a real MySQL, four files at a time
