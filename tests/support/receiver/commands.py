@@ -1,31 +1,20 @@
-"""Run commands of `receiver` that end by themselves. Each is a process of its own, but they share the imports.
-
-Most of the time of a command is spent on importing. So one process imports, and forks for each command.
-"""
+"""Run commands of `receiver` that end by themselves, each as a forked process."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
-import importlib
 import json
 import os
-import pkgutil
-import signal
-import sys
 from contextlib import asynccontextmanager
-from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, NamedTuple
 
-from orbit import launch
-from tests.support.checkout import ROOT
+from tests.support.processes.forked import python
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
     from typing import Any
 
 LONGEST_S = 60
-"""A command that takes longer ends with SIGALRM."""
 
 
 class Answer(NamedTuple):
@@ -45,19 +34,21 @@ class Answer(NamedTuple):
 class Commands:
     """Runs one command at a time, whatever its exit code is."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
-        self._process = process
-
     async def __call__(self, *commands: str, variables: Mapping[str, str]) -> list[Answer]:
         """Run commands one after the other. Their words have no spaces."""
         return [await self.one(*command.split(), variables=variables) for command in commands]
 
     async def one(self, *words: str, variables: Mapping[str, str]) -> Answer:
         """Run one command."""
-        self._process.stdin.write(json.dumps([words, dict(variables)]).encode() + b"\n")
-        code, out, err = json.loads(await self._process.stdout.readline())
-        answer = Answer(code, out, [], [])
-        for line in err.splitlines():
+        process = await python("cmd/receiver", *words, env={"PATH": os.environ["PATH"], **variables})
+        try:
+            out, err = await asyncio.wait_for(process.communicate(), LONGEST_S)
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()
+        answer = Answer(process.returncode, out.decode(), [], [])
+        for line in err.decode().splitlines():
             if line.startswith("{"):
                 answer.log.append(json.loads(line))
             else:
@@ -67,47 +58,7 @@ class Commands:
 
 @asynccontextmanager
 async def commands() -> AsyncIterator[Commands]:
-    """Keep the process that forks until the context ends."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", __name__),
-        cwd=ROOT,
-        env={"PATH": os.environ["PATH"]},
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        limit=2**24,
-    )
-    try:
-        yield Commands(process)
-    finally:
-        process.stdin.close()
-        await process.communicate()
+    yield Commands()
 
 
-async def ran(*lines: str, variables: Mapping[str, str]) -> list[Answer]:
-    """Run commands one after the other, for a test that does so only once."""
-    async with commands() as run:
-        return await run(*lines, variables=variables)
-
-
-def _forked(words: list[str], variables: dict[str, str]) -> tuple[int, str, str]:
-    with TemporaryFile("w+") as out, TemporaryFile("w+") as err:
-        if (pid := os.fork()) == 0:
-            for number, target in enumerate((os.open(os.devnull, os.O_RDONLY), out.fileno(), err.fileno())):
-                os.dup2(target, number)
-            os.environ.update(variables)
-            sys.argv = ["receiver", *words]
-            signal.alarm(LONGEST_S)
-            launch.receiver()
-        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        out.seek(0)
-        err.seek(0)
-        return code, out.read(), err.read()
-
-
-if __name__ == "__main__":
-    works = [f"receiver.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver" / "commands"])]
-    for name in ("receiver.cli", *works, "httpcore", "anyio._backends._asyncio"):
-        importlib.import_module(name)
-    gc.freeze()
-    for request in sys.stdin:
-        print(json.dumps(_forked(*json.loads(request))), flush=True)
+ran = Commands()
