@@ -46,7 +46,7 @@ def since(first):
 
 
 def for_programs(names):
-    """Return parameters for a check of these releases' programs. `make compat-quick` only runs those of the newest."""
+    """Return parameters for a check of these releases' programs. `.ci/run` only runs those of the newest."""
     return [pytest.param(name, marks=() if name == NEWEST else pytest.mark.long) for name in names]
 
 

@@ -114,7 +114,7 @@ def it_answers_before_it_runs():
 
 
 @USES.append
-async def it_runs_once_until_it_is_stopped():
+async def it_runs_until_it_is_stopped():
     app, _ = with_task("runs")
     assert app.counts.started == 0  # neither a look nor `handler` may fix what is defined after it
     app.handler("runs.plain")(lambda payload: payload)
@@ -129,8 +129,6 @@ async def it_runs_once_until_it_is_stopped():
         with raises(sdk.InvalidConfiguration):
             app.handler("runs.too_late")(lambda payload: payload)
     assert (run.result(), app.counts.started, app.drained, app.healthy) == (app.counts, 3, True, False)
-    with raises(RuntimeError):
-        await app.run(client)
 
 
 @USES.append

@@ -138,7 +138,8 @@ async def test_a_later_fatal_error_is_reported_and_raised(variables, credentials
 def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
     program = """if True:
         import logging, sys, receiver
-        assert not {"orbit.sdk", "orbit.mysql", "orbit.protocol", "sqlalchemy"} & set(sys.modules)
+        loaded = {name for name in sys.modules if name.startswith(("orbit.", "receiver.", "sqlalchemy"))}
+        assert loaded == {"orbit.runtime", "orbit.runtime.exports"}, loaded
         import structlog
         from orbit.runtime.logs import get_logger
         log = get_logger("receiver.x")

@@ -141,6 +141,19 @@ async def test_a_refused_worker_makes_the_receiver_drain(tmp_path, node, platfor
             await until(shutdown.drain.is_set)
 
 
+async def test_an_app_that_has_ended_runs_again(variables):
+    app, payloads = App(), []
+    app.task("again")(lambda payload: payloads.append(payload))
+    async with OrbitClient.from_environment(variables) as client:
+        for key in ("first", "second"):
+            run = asyncio.create_task(app.run(client))
+            await client.submit("again", key, key=key)
+            await until(lambda: app.counts.confirmed == 1 or run.done())  # noqa: B023 - it is awaited in this round
+            await app.stop()
+            assert (await run).confirmed == 1
+    assert payloads == ["first", "second"]
+
+
 async def test_all_lacking_permissions_are_named_with_their_options(variables, tmp_path, platform_dsn, node, receiver):
     weak = await fresh_credentials(platform_dsn, permissions=[Permission.EVENTS_READ, Permission.WORKERS_CONNECT])
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run)
