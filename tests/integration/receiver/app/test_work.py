@@ -143,7 +143,11 @@ async def test_a_refused_worker_makes_the_receiver_drain(tmp_path, node, platfor
 
 async def test_an_app_that_has_ended_runs_again(variables):
     app, payloads = App(), []
-    app.task("again")(lambda payload: payloads.append(payload))
+
+    @app.task("again")
+    def again(payload):
+        payloads.append(payload)
+
     async with OrbitClient.from_environment(variables) as client:
         for key in ("first", "second"):
             run = asyncio.create_task(app.run(client))
