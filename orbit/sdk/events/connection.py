@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final, Never
 
+from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.frames import (
     VOCABULARY,
     Ack,
@@ -31,6 +32,16 @@ from orbit.sdk.session.conversation import Conversation
 
 RENEWED_AFTER_SHARE: Final = 1 / 3
 """A lease is renewed after this share of its time."""
+
+
+class NeededDelay(Delay):
+    """A delay that is worth an attempt. A node without delays only holds back a delivery that has started."""
+
+    __slots__ = ()
+
+
+def _without_delay(release: Released) -> Released:
+    return replace(release, started=release.started or isinstance(release.delay, NeededDelay), delay=None)
 
 
 class EventConnection:
@@ -79,7 +90,7 @@ class EventConnection:
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
         if not self._delays:  # such a node would refuse the release
-            releases = [replace(one, delay=None) for one in releases]
+            releases = [_without_delay(one) for one in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts
 
