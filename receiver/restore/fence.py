@@ -54,7 +54,7 @@ _RESUMED: Final = "resumed"
 _NO_SUCH_DATABASE: Final = 1049
 _SHUT_OUT: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})  # no grant, no account, no account for this host
 
-# One microsecond would do. But receivers of earlier releases only go on when the fence is above all that they have seen.
+# One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
 _HIGHER: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
 _READ: Final = sql(f"SELECT {SERVER_ID}, UUID_SHORT(), MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")

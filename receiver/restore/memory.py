@@ -6,7 +6,7 @@ No clock decides anything here, and there is no I/O. `raised_at` is only compare
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime  # noqa: TC003 - msgspec reads the annotation
+from datetime import datetime
 
 import msgspec
 

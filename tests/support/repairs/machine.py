@@ -1,10 +1,11 @@
-"""Random sequences of results, failures, restores and repairs: `make repairs SEED=7 SEQUENCES=500`.
+"""Random sequences of results, failures, restarts, restores and repairs: `make repairs SEED=7 SEQUENCES=500`.
 
 After each one, the machine does what `status` advises. Then no result has two rows in the user's table. Each has one,
 unless a check fails and names the loss. And without a loss that cannot be repaired, the checks pass.
 """
 
 import json
+import os
 import re
 import shlex
 import sys
@@ -13,9 +14,13 @@ import hypothesis
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
+from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
+from tests.support.database.in_memory import cache_in_memory
 from tests.support.repairs.scene import EARLIER, failing, scene
 
 STEPS = 14
+RESTARTS = 2
+"""A sequence has at most this many steps with a restart, because each takes seconds."""
 BATCH = 10
 """After ten examples, Hypothesis mostly makes small changes to earlier ones, and each costs seconds here. So each ten
 get a seed of their own. The first of them is always the shortest sequence, and does not count."""
@@ -31,6 +36,7 @@ class Repairs(RuleBasedStateMachine):
         """The keys of the results that Orbit has, or has had and removed, for this receiver."""
         self.backups, self.orbit_backups = [], []
         self.removed = self.orbit_went_back = self.went_back = False
+        self.restarts = 0
 
     @initialize(number=st.integers(1, 3))
     def begin(self, number):
@@ -75,6 +81,44 @@ class Repairs(RuleBasedStateMachine):
     def restore(self, which):
         self.scene.ours.restore(self.backups[~which % len(self.backups)])
         self.went_back = True
+
+    @precondition(lambda self: self.restarts < RESTARTS)
+    @rule(number=st.integers(1, 3))
+    def restart(self, number):
+        """Nothing is lost, so the receiver must go on without a replay."""
+        self.restarts += 1
+        self.consume()
+        with self.scene.running():
+            self.scene.restart()
+            self.results(number, consume=False)
+            self.scene.settle()
+
+    @precondition(lambda self: self.restarts < RESTARTS)
+    @rule(
+        which=st.integers(0, 3), newest=st.booleans(), again=st.sampled_from([None, None, "receiver_inbox", "wallet"])
+    )
+    def come_back_empty(self, which, newest, again):
+        """A dump is loaded under the receiver while a result waits, with another restart at the table `again`."""
+        self.restarts += 1
+        self.consume()
+        with self.scene.running():
+            dump = self.scene.ours.dump() if newest else self.backups[~which % len(self.backups)]
+            self.scene.restart(empty=True)
+            self.results(1, consume=False)
+            self.scene.settle(or_refuse=True)
+            for table in self.scene.load(dump):
+                if table == again:
+                    self.scene.restart()
+                if table in {"results", "wallet"}:
+                    self.scene.settle(or_refuse=True)
+            self.went_back = True
+            self.check_credits()
+            # If the dump has brought back what forbids a replay, the next start says what to do.
+            if self.scene.run("replay --missing").stdout:
+                self.scene.settle()
+
+    def check_credits(self):
+        assert self.scene.credits() == self.scene.rows().total(), "the credits differ from the results"
 
     @rule()
     def backup_orbit(self):
@@ -132,6 +176,7 @@ class Repairs(RuleBasedStateMachine):
         rows, verified = self.scene.rows(), self.scene.run("verify --platform")
         said = "\n".join([*problems, verified.stdout])
         assert [key for key, number in rows.items() if number > 1] == [], "results have two rows"
+        self.check_credits()
         if lost := self.expected - rows.keys():
             assert self.removed, f"a replay could have brought back {lost}: {said}"
             assert re.search("are lost|not_compared|prune --tasks|: invalid", said), f"nothing names the loss of {lost}"
@@ -151,11 +196,12 @@ def run(seed, sequences):
         phases=[hypothesis.Phase.generate],  # shrinking would take many minutes, and a sequence is short
         report_multiple_bugs=False,
     )
-    with scene() as made:
+    with scene(restarts=True) as made:
         for done in range(0, sequences, BATCH - 1):
             run_state_machine_as_test(hypothesis.seed(f"{seed}.{done}")(lambda: Repairs(made)), settings=settings)
 
 
 if __name__ == "__main__":
+    os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))
     run(*map(int, sys.argv[1:]))
     print(f"{sys.argv[2]} sequences ended rightly")

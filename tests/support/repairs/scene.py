@@ -1,29 +1,40 @@
 """A receiver with a handler that inserts one row for each result, and all that people and failures do to it.
 
-It uses commands and public names only, apart from `Retention`, so that it also runs against an earlier release.
+It uses commands and public names, apart from `Retention`, `Probe` and two waits, so that it also runs against 0.4.0.
 """
 
 import asyncio
 import json
 import logging
 import os
+import threading
 from collections import Counter
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from unittest.mock import patch
 
 from click.testing import CliRunner
 
 from orbit.mysql.pool import LanePool
-from orbit.sandbox import open_sandbox
+from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES, mysql_server, open_sandbox
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk.sync import OrbitClient
 from orbit.server.services.retention import Retention
 from receiver import BindingRefused, Receiver
 from receiver.cli import main
+from receiver.inbox import health
+from receiver.restore import watch
+from receiver.setup.probe import Probe
 from tests.support.logs import forget_logging
+from tests.support.processes.waiting import wait_until
 
-TABLE = "CREATE TABLE results (number SERIAL, name VARCHAR(64) NOT NULL)"
+TABLES = (
+    "CREATE TABLE results (number SERIAL, name VARCHAR(64) NOT NULL)",
+    "CREATE TABLE wallet (credits INT NOT NULL)",
+    "INSERT INTO wallet VALUES (0)",
+)
+"""The wallet is the last table of a dump. While it is empty, a credit is lost without an error."""
 PLATFORM = ("tasks", "events", "deliveries", "operations", "subscriptions", "queue_removals", "removed_deliveries")
 EARLIER = ("earlier-1", "earlier-2")
 """The keys of results from before the subscription."""
@@ -35,18 +46,25 @@ failing: set[str] = set()
 
 async def on_result(transaction, event):
     await transaction.execute("INSERT INTO results (name) VALUES (:key)", {"key": event.key})
+    await transaction.execute("UPDATE wallet SET credits = credits + 1")
     if event.key in failing:
         raise LookupError
 
 
 class Database:
-    def __init__(self, cursor, tables=None):
-        self._cursor = cursor
+    def __init__(self, dsn, stack, tables=None):
+        self.dsn, self._connection = dsn, stack.enter_context(ExitStack())
+        self.connect()
         columns = self.sql(
             "SELECT TABLE_NAME, GROUP_CONCAT(CONCAT('`', COLUMN_NAME, '`')) FROM information_schema.COLUMNS"
             " WHERE TABLE_SCHEMA = DATABASE() AND GENERATION_EXPRESSION = '' GROUP BY TABLE_NAME"
         )
-        self._columns = {table: names for table, names in columns if tables is None or table in tables}
+        self._columns = {table: names for table, names in sorted(columns) if tables is None or table in tables}
+        self.definitions = {table: self.sql(f"SHOW CREATE TABLE {table}")[0][1] for table in self._columns}
+
+    def connect(self):
+        self._connection.close()
+        self._cursor = self._connection.enter_context(admin_cursor(self.dsn))
 
     def sql(self, text, *values):
         self._cursor.execute(text, values or None)
@@ -66,16 +84,23 @@ class Database:
 
 
 class Scene:
-    """Each method is one step. No receiver runs between the steps."""
+    """Each method is one step. No receiver runs between the steps, except within `running`."""
 
-    def __init__(self, box, client, platform_cursor, receiver_cursor):
-        self._box, self.client, self._numbers = box, client, count(1)
+    def __init__(self, box, client, server, stack):
+        """`server` gets the receiver's database."""
+        self._box, self.client, self._server, self._numbers = box, client, server, count(1)
+        self._failed_probes = 0
+        database = server.create_database("shop")
+        self._account = server.create_account(database, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE"))
         self.variables = box.environ(os.environ) | {"RECEIVER_HANDLER": f"{__name__}:on_result", "RECEIVER_NAME": "a"}
-        self.variables["ORBIT_RECEIVER_PRUNE_DSN"] = box.receiver_dsn.render()
+        self.variables["ORBIT_RECEIVER_DSN"] = self.variables["ORBIT_RECEIVER_PRUNE_DSN"] = self._account.render()
         self.finish(*EARLIER)
         self.variables["ORBIT_SUBSCRIPTION_ID"] = self.run("init --subscribe").stdout.rpartition("=")[2].strip()
-        receiver_cursor.execute(TABLE)
-        self.orbit, self.ours = Database(platform_cursor, PLATFORM), Database(receiver_cursor)
+        with admin_cursor(database.admin) as cursor:
+            for statement in TABLES:
+                cursor.execute(statement)
+        self.orbit = Database(box.server.admin.with_database(box.platform_dsn.database), stack, PLATFORM)
+        self.ours = Database(database.admin, stack)
         self._fresh = self.orbit.dump(), self.ours.dump()
 
     def reset(self):
@@ -103,22 +128,80 @@ class Scene:
 
     def consume(self):
         """Run a receiver until each delivery is acknowledged or has failed. Return false if it refuses to start."""
-        waiting = (
-            "SELECT JSON_VALUE(event, '$.key'), IF(state = 'LEASED', spent, 0) FROM deliveries JOIN events"
-            " USING (event_id) WHERE state IN ('PENDING', 'LEASED')"
-        )
-
-        async def work():
-            async with asyncio.timeout(DEADLINE_S), Receiver(variables=self.variables):
-                while any(key not in failing and spent < 2 for key, spent in self.orbit.sql(waiting)):
-                    await asyncio.sleep(0.01)
-
-        self.orbit.sql("UPDATE deliveries SET state = 'PENDING', spent = 0, attempts = 0 WHERE state = 'LEASED'")
         try:
-            asyncio.run(work())
+            with self.running():
+                self.settle()
         except BindingRefused:
             return False
         return True
+
+    @contextmanager
+    def running(self):
+        """Run a receiver in a thread until the context ends. Raises BindingRefused."""
+        started, ending, passes = threading.Event(), threading.Event(), Probe.passes
+
+        async def counted(*arguments):
+            passed = await passes(*arguments)
+            self._failed_probes += not passed
+            return passed
+
+        async def work():
+            async with Receiver(variables=self.variables):
+                started.set()
+                await asyncio.to_thread(ending.wait)
+
+        self._end_leases()
+        with patch.object(Probe, "passes", counted), ThreadPoolExecutor(1) as thread:
+            receiver = thread.submit(asyncio.run, work())
+            receiver.add_done_callback(lambda _: started.set())
+            try:
+                assert started.wait(DEADLINE_S)
+                if not receiver.done():
+                    yield
+            finally:
+                ending.set()
+            receiver.result()
+
+    def _end_leases(self):
+        self.orbit.sql("UPDATE deliveries SET state = 'PENDING', spent = 0, attempts = 0 WHERE state = 'LEASED'")
+
+    def _settled(self):
+        waiting = self.orbit.sql(
+            "SELECT JSON_VALUE(event, '$.key'), IF(state = 'LEASED', spent, 0) FROM deliveries JOIN events"
+            " USING (event_id) WHERE state IN ('PENDING', 'LEASED')"
+        )
+        return not any(key not in failing and spent < 2 for key, spent in waiting)
+
+    def settle(self, *, or_refuse=False):
+        """Wait until the running receiver has nothing to do, or with `or_refuse` until a new probe of it has failed."""
+        enough = self._failed_probes + 2
+
+        def done():
+            # A delivery that an outage has interrupted would wait for the end of its lease.
+            if self._failed_probes >= enough:
+                self._end_leases()
+            return self._settled() or (or_refuse and self._failed_probes >= enough)
+
+        wait_until(done, "the receiver to store the results", deadline_s=DEADLINE_S)
+
+    def restart(self, *, empty=False):
+        """Kill the receiver's server and start it again. If it comes back `empty`, no receiver sees it otherwise."""
+        account, name = f"'{self._account.user}'", self._account.database
+        self.ours.sql(f"ALTER USER {account} ACCOUNT LOCK")
+        self._server.control.kill()
+        self._server.control.start()
+        self.ours.connect()
+        if empty:
+            for statement in ("DROP DATABASE", "CREATE DATABASE", "USE"):
+                self.ours.sql(f"{statement} {name}")
+        self.ours.sql(f"ALTER USER {account} ACCOUNT UNLOCK")
+
+    def load(self, dump):
+        """Load a dump into an empty database, table by table. Yield before the rows of each."""
+        for table, rows in dump.items():
+            self.ours.sql(self.ours.definitions[table])
+            yield table
+            self.ours.restore({table: rows})
 
     def lose_acknowledgements(self, number):
         """Leave what a receiver leaves that is killed between its COMMIT and the acknowledgement."""
@@ -157,16 +240,20 @@ class Scene:
         """The number of the user's rows by key."""
         return Counter(name for (name,) in self.ours.sql("SELECT name FROM results"))
 
+    def credits(self):
+        return self.ours.sql("SELECT credits FROM wallet")[0][0]
+
 
 @contextmanager
-def scene():
-    quiet = [logging.getLogger(name) for name in ("receiver", "orbit")]
-    with (
-        open_sandbox(os.environ) as box,
-        OrbitClient.from_environment(box.exports()) as client,
-        admin_cursor(box.server.admin.with_database(box.platform_dsn.database)) as platform_cursor,
-        admin_cursor(box.server.admin.with_database(box.receiver_dsn.database)) as receiver_cursor,
-        patch.object(quiet[0], "level", logging.CRITICAL),
-        patch.object(quiet[1], "level", logging.CRITICAL),
-    ):
-        yield Scene(box, client, platform_cursor, receiver_cursor)
+def scene(*, restarts=False):
+    """With `restarts`, the receiver's database has a server of its own, at which a receiver looks often."""
+    with ExitStack() as stack:
+        box = stack.enter_context(open_sandbox(os.environ))
+        client = stack.enter_context(OrbitClient.from_environment(box.exports()))
+        server = stack.enter_context(mysql_server(own=True)) if restarts else box.server
+        for name in ("receiver", "orbit"):
+            stack.enter_context(patch.object(logging.getLogger(name), "level", logging.CRITICAL))
+        if restarts:
+            stack.enter_context(patch.object(watch, "EVERY_S", 0.2))
+            stack.enter_context(patch.object(health, "LONGEST_PROBE_S", 0.1))
+        yield Scene(box, client, server, stack)
