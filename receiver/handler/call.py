@@ -27,12 +27,13 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
-from orbit.runtime.exceptions import notes_of
+from orbit.runtime.exceptions import notes_of, traceback_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler import running
+from receiver.handler.awaits import free_forgotten
 from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
 from receiver.handler.function import Function, unsuitable
@@ -120,7 +121,7 @@ class Handler:
         function = self._function(events[0])
         assert function is not None
         watch()
-        moved: set[Function] = set()
+        moved: dict[Function, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.strict, call.moved = isinstance(self._target, Router), moved
@@ -129,7 +130,7 @@ class Handler:
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MOVED_MOST:
                 break
             await call.dbapi.undo()
-            moved.add(call.misplaced)
+            moved.update([call.misplaced])
         database = transaction.failure
         if database is not None and database.kind.passes and database.reason != CANCELLED:
             raise database
@@ -187,7 +188,8 @@ async def _in_own_task(
     call.task = asyncio.create_task(run(), name="receiver-handler", context=call.context)
     try:
         raised = await call.task
-        returned = raised is None
+        if returned := raised is None:
+            free_forgotten(call)
     except asyncio.CancelledError as cancelled:
         raised = cancelled
     finally:
@@ -219,6 +221,6 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
     if errno is not None:
         reason = reason or outbox_advice(cause) or meaning(errno)
     line = line_of(failure)
-    if line == "an unknown line" or any(part in line for part in _NOT_THEIRS):
+    if traceback_of(members(failure)[0]) is None or any(part in line for part in _NOT_THEIRS):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)

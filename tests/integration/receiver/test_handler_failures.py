@@ -167,6 +167,7 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
         assert {entry["task_id"] for entry in await shop.quarantine(bad)} == set(failing)
 
 
+@pytest.mark.long
 async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
     locked = await shop.results(40)
     values = ", ".join(f"('{task}', 'new', 0)" for task in locked)
@@ -200,6 +201,7 @@ async def test_a_result_that_fails_once_is_stored_by_its_next_attempt_and_leaves
     assert (await shop.run("status"))[0]["problems"] == []
 
 
+@pytest.mark.long
 async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop):
     tasks = await shop.failed_for_hours(5)
     await shop.sql("RENAME TABLE hidden TO orders")
@@ -208,6 +210,7 @@ async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop)
     assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
 
 
+@pytest.mark.long
 async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(shop, monkeypatch):
     monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
     tasks = await shop.failed_for_hours(5)
@@ -232,6 +235,7 @@ async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(sho
     assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
 
 
+@pytest.mark.long
 async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monkeypatch):
     monkeypatch.setattr("receiver.consume.early_retry.EVERY_S", 500)
     await shop.failed_for_hours(2)
@@ -287,6 +291,7 @@ async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
     assert "secret" not in f"{process.log} {process.noise} {await shop.sql('SELECT detail FROM receiver_quarantine')}"
 
 
+@pytest.mark.long
 async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     shop.variables["RECEIVER_HTTP"] = "127.0.0.1:0"
     await shop.sql("RENAME TABLE orders TO hidden")

@@ -12,7 +12,7 @@ import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
-from orbit.runtime.monitor import Address, parse_address
+from orbit.runtime.address import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.health import Health
@@ -141,6 +141,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
     assert metrics["receiver_oldest_unconfirmed_seconds"] > 0
 
 
+@pytest.mark.long
 async def test_an_address_in_use_ends_it_before_it_takes_anything(
     ran: Commands, variables: dict[str, str], node: Node
 ) -> None:
