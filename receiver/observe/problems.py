@@ -110,7 +110,7 @@ def problems(
                 source="database",
                 title=f"Acknowledged events are missing: at least {missing:,}",
                 advice="The database went back to an earlier state. Make sure that your handler's tables went back too,"
-                " because it is called again."
+                " because it is called again, and that no backup is still being loaded."
                 f"{_STAY_MISSING if refused > 0 else ''} Then run:",
                 command="receiver replay --missing",
                 section="ReceiverEventsMissing",
