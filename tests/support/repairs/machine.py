@@ -1,7 +1,8 @@
 """Random sequences of results, failures, restarts, restores and repairs: `make repairs SEED=7 SEQUENCES=500`.
 
 After each one, the machine does what `status` advises. Then no result has two rows in the user's table. Each has one,
-unless a check fails and names the loss. And without a loss that cannot be repaired, the checks pass.
+unless a check fails and names the loss. And without a loss that cannot be repaired, the checks pass. Each result
+also submits a task without a key, of which Orbit gets exactly one.
 """
 
 import json
@@ -16,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from tests.support.database.in_memory import cache_in_memory
-from tests.support.repairs.scene import EARLIER, failing, scene
+from tests.support.repairs.scene import APP, EARLIER, failing, scene
 
 STEPS = 14
 RESTARTS = 2
@@ -109,13 +110,22 @@ class Repairs(RuleBasedStateMachine):
             for table in self.scene.load(dump):
                 if table == again:
                     self.scene.restart()
-                if table in {"results", "wallet"}:
+                if table == "wallet":  # earlier, the handler would fail for the lack of this table, and so lose nothing
+                    self.results(1, consume=False)
                     self.scene.settle(or_refuse=True)
             self.went_back = True
             self.check_credits()
+            self.scene.end_leases()
             # If the dump has brought back what forbids a replay, the next start says what to do.
             if self.scene.run("replay --missing").stdout:
                 self.scene.settle()
+
+    def check_chained(self):
+        rows, chained = self.scene.rows(), self.scene.chained()
+        assert not self.scene.outbox("refused"), f"tasks are refused: {self.scene.outbox('refused')}"
+        assert [key for key, number in chained.items() if number > 1] == [], "results have led to two tasks"
+        assert self.orbit_went_back or not rows - chained, f"results have led to no task: {rows - chained}"
+        assert self.went_back or not chained - rows, f"tasks have come from results without a row: {chained - rows}"
 
     def check_credits(self):
         assert self.scene.credits() == self.scene.rows().total(), "the credits differ from the results"
@@ -167,6 +177,10 @@ class Repairs(RuleBasedStateMachine):
         failing.clear()
         for _ in range(3):
             self.consume()
+            if self.removed and self.scene.outbox("refused"):
+                # The relay leaves a row to a person if it is older than what Orbit has removed.
+                self.scene.run("outbox retry --all")
+                self.consume()
             problems = self.scene.problems()
             advised = [found[1] for found in map(ADVICE.search, problems) if found]
             if not advised:
@@ -177,6 +191,7 @@ class Repairs(RuleBasedStateMachine):
         said = "\n".join([*problems, verified.stdout])
         assert [key for key, number in rows.items() if number > 1] == [], "results have two rows"
         self.check_credits()
+        self.check_chained()
         if lost := self.expected - rows.keys():
             assert self.removed, f"a replay could have brought back {lost}: {said}"
             assert re.search("are lost|not_compared|prune --tasks|: invalid", said), f"nothing names the loss of {lost}"
@@ -197,6 +212,7 @@ def run(seed, sequences):
         report_multiple_bugs=False,
     )
     with scene(restarts=True) as made:
+        made.variables["RECEIVER_HANDLER"] = APP
         for done in range(0, sequences, BATCH - 1):
             run_state_machine_as_test(hypothesis.seed(f"{seed}.{done}")(lambda: Repairs(made)), settings=settings)
 

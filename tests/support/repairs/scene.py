@@ -1,6 +1,6 @@
 """A receiver with a handler that inserts one row for each result, and all that people and failures do to it.
 
-It uses commands and public names, apart from `Retention`, `Probe` and two waits, so that it also runs against 0.4.0.
+It uses commands and public names, apart from `Retention`, `Probe` and two waits.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES, mys
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk.sync import OrbitClient
 from orbit.server.services.retention import Retention
-from receiver import BindingRefused, Receiver
+from receiver import App, BindingRefused, Receiver
 from receiver.cli import main
 from receiver.inbox import health
 from receiver.restore import watch
@@ -39,9 +39,11 @@ PLATFORM = ("tasks", "events", "deliveries", "operations", "subscriptions", "que
 EARLIER = ("earlier-1", "earlier-2")
 """The keys of results from before the subscription."""
 DEADLINE_S = 60
+APP = f"{__name__}:app"
 
 failing: set[str] = set()
 """The keys for which the handler fails now."""
+_calls = count()
 
 
 async def on_result(transaction, event):
@@ -49,6 +51,22 @@ async def on_result(transaction, event):
     await transaction.execute("UPDATE wallet SET credits = credits + 1")
     if event.key in failing:
         raise LookupError
+
+
+app = App()
+
+
+@app.task("next")
+def next_task(payload):
+    """No worker runs it, so Orbit keeps each one."""
+
+
+@app.on("test")
+async def chain(transaction, event):
+    """Also submit a task without a key. For every other result, its payload is another one in each call."""
+    payload = {"of": event.key, "call": next(_calls) if int(event.key[-1]) % 2 else None}
+    await transaction.execute(next_task.statement(payload))
+    await on_result(transaction, event)
 
 
 class Database:
@@ -128,9 +146,11 @@ class Scene:
 
     def consume(self):
         """Run a receiver until each delivery is acknowledged or has failed. Return false if it refuses to start."""
+        self.ours.sql("UPDATE receiver_outbox SET due_at = created_at WHERE state = 'waiting'")  # ends relays' claims
         try:
             with self.running():
                 self.settle()
+                wait_until(lambda: not self.outbox("waiting"), "the relay to send the tasks", deadline_s=DEADLINE_S)
         except BindingRefused:
             return False
         return True
@@ -150,7 +170,7 @@ class Scene:
                 started.set()
                 await asyncio.to_thread(ending.wait)
 
-        self._end_leases()
+        self.end_leases()
         with patch.object(Probe, "passes", counted), ThreadPoolExecutor(1) as thread:
             receiver = thread.submit(asyncio.run, work())
             receiver.add_done_callback(lambda _: started.set())
@@ -162,7 +182,7 @@ class Scene:
                 ending.set()
             receiver.result()
 
-    def _end_leases(self):
+    def end_leases(self):
         self.orbit.sql("UPDATE deliveries SET state = 'PENDING', spent = 0, attempts = 0 WHERE state = 'LEASED'")
 
     def _settled(self):
@@ -179,7 +199,7 @@ class Scene:
         def done():
             # A delivery that an outage has interrupted would wait for the end of its lease.
             if self._failed_probes >= enough:
-                self._end_leases()
+                self.end_leases()
             return self._settled() or (or_refuse and self._failed_probes >= enough)
 
         wait_until(done, "the receiver to store the results", deadline_s=DEADLINE_S)
@@ -239,6 +259,14 @@ class Scene:
     def rows(self):
         """The number of the user's rows by key."""
         return Counter(name for (name,) in self.ours.sql("SELECT name FROM results"))
+
+    def outbox(self, state):
+        return self.ours.sql("SELECT operation_key, reason FROM receiver_outbox WHERE state = %s", state)
+
+    def chained(self):
+        """The number of tasks in Orbit by the key of the result that has submitted them."""
+        payloads = self.orbit.sql("SELECT payload FROM tasks WHERE handler = 'next'")
+        return Counter(json.loads(payload)["of"] for (payload,) in payloads)
 
     def credits(self):
         return self.ours.sql("SELECT credits FROM wallet")[0][0]

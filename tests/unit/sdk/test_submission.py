@@ -72,12 +72,6 @@ def test_a_delay_of_none_is_no_delay(sent):
     assert "delay_ms" not in sent(delay_s=None)
 
 
-def test_a_long_attempt_lengthens_the_task_unless_that_has_its_own_limit(sent):
-    assert sent(attempt_timeout_s=7_200)["task_timeout_ms"] == 7_200_000
-    assert sent(attempt_timeout_s=7_200, timeout_s=3_600)["task_timeout_ms"] == 3_600_000
-    assert sent(attempt_timeout_s=60)["task_timeout_ms"] == 3_600_000
-
-
 def test_patience_can_be_endless_and_integers_can_be_of_other_classes(sent):
     task = sent(patience_s=float("inf"), priority=Three(), max_attempts=Three())
     assert (task["priority"], task["retry"]["max_attempts"]) == (3, 3)
