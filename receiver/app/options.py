@@ -60,7 +60,7 @@ def merged(defaults: Options, given: Options) -> Options:
     return _with_room({**defaults, **given})
 
 
-def _with_room(options: Any) -> Any:
+def _with_room(options: Options) -> Options:
     """Let the default of `timeout_s` grow with `attempt_timeout_s`, which it would otherwise cut short."""
     attempt_s = options.get("attempt_timeout_s")
     if "timeout_s" in options or attempt_s is None or seconds(attempt_s, "attempt_timeout_s") <= TIMEOUT_S:

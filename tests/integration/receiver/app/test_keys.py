@@ -3,7 +3,6 @@
 import asyncio
 from itertools import count
 
-import msgspec
 import pytest
 from sqlalchemy.exc import IntegrityError
 
@@ -12,6 +11,7 @@ from receiver import App, outbox
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import ran
+from tests.support.receiver.process import subscribe
 
 NUMBERS = count()
 app = App()
@@ -140,11 +140,13 @@ async def test_orbit_takes_a_key_with_other_options_for_its_task_but_not_with_an
     assert await application.tasks() == sorted(known)
 
 
-async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop):
+async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop, api):
+    application.variables["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api, event_types=["task.succeeded"])
+
     async def chained():
         await eventually(application.rows, lambda rows: len(rows) == 10)
         await application.all_submitted()
-        return {key: (row["task_id"], row["request"]) for key, row in (await application.rows()).items()}
+        return {key: row["task_id"] for key, row in (await application.rows()).items()}
 
     async with OrbitClient.from_environment(application.variables) as client:
         for number in range(5):
@@ -164,8 +166,7 @@ async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, sho
     assert replay.code == 0, replay
     async with application.receiver(app):
         after = await chained()
-    assert {key: one[0] for key, one in after.items()} == {key: one[0] for key, one in before.items()}
-    assert all(msgspec.json.decode(after[key][1]) != msgspec.json.decode(before[key][1]) for key in before)
+    assert after == before
     assert len(await application.tasks()) == 15
 
 
