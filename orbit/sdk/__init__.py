@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
     from orbit.protocol.events.event import RESULT_EVENT_TYPES, Event
     from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
-    from orbit.protocol.http.batch import TaskSubmitted
+    from orbit.protocol.http.batch import EarlierTask, TaskSubmitted
     from orbit.protocol.http.causes import TaskCause, TaskCauses
     from orbit.protocol.http.changes import BindSubscription
     from orbit.protocol.http.failures import FailureGroup, Failures
@@ -139,7 +139,7 @@ else:
             "orbit.protocol.errors": "ErrorCode InvalidJSON InvalidValue",
             "orbit.protocol.events.event": "RESULT_EVENT_TYPES Event",
             "orbit.protocol.http.acknowledged": "AcknowledgedPage Checkpoint",
-            "orbit.protocol.http.batch": "TaskSubmitted",
+            "orbit.protocol.http.batch": "EarlierTask TaskSubmitted",
             "orbit.protocol.http.causes": "TaskCause TaskCauses",
             "orbit.protocol.http.changes": "BindSubscription",
             "orbit.protocol.http.failures": "FailureGroup Failures",
@@ -217,6 +217,7 @@ __all__ = [
     "Disconnected",
     "Disposition",
     "DuplicateMessage",
+    "EarlierTask",
     "ErrorCode",
     "Event",
     "EventConsumer",

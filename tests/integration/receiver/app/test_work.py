@@ -19,7 +19,7 @@ from receiver.testing import run_tasks
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver import jobs
-from tests.support.receiver.process import ReceiverProcess, message, receiver_variables, subscribe
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
 APP = "tests.support.receiver.jobs:app"
 
@@ -167,7 +167,7 @@ async def test_all_lacking_permissions_are_named_with_their_options(variables, t
     assert all(option in said for option in ("--worker-access", "--event-access", "--schedule-access"))
 
 
-async def test_wrong_settings_are_refused_before_any_task_runs(variables, api, shop):
+async def test_wrong_settings_are_refused_before_any_task_runs(variables, ran, shop):
     await shop.commit(jobs.unheard.statement(1, key="a"))
     other_handler = variables | {"RECEIVER_HANDLER": "tests.support.receiver.jobs:ended"}
     answers = await asyncio.gather(
@@ -178,7 +178,7 @@ async def test_wrong_settings_are_refused_before_any_task_runs(variables, api, s
     )
     for said, expected in zip(answers, ("shop:app", "not an App", "RECEIVER_HANDLER", "jobs.nightly"), strict=True):
         assert expected in said
-    await subscribe(api)
+    assert (await ran("init --subscribe", variables=variables))[0].code == 0
     assert "RECEIVER_NAME" in await refused(variables | {"RECEIVER_NAME": "mistyped"}, APP)
     assert [row["state"] for row in await shop.sql("SELECT state FROM receiver_outbox")] == ["waiting"]
 
