@@ -60,7 +60,8 @@ def test_lazy_strings_can_be_options():
 
 
 def test_frozen_times_are_written_and_read():
-    with freezegun.freeze_time(NOON, ignore=["_pytest"]):
+    # It reads each attribute of each module, and one of testcontainers asks Docker and leaves the socket open.
+    with freezegun.freeze_time(NOON, ignore=["_pytest", "testcontainers"]):
 
         @dataclass
         class Visit:
