@@ -9,6 +9,8 @@ from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.sdk.errors import InvalidConfiguration
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit.protocol.limits import Limits
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk.runner.handlers import RegisteredHandler
@@ -22,7 +24,14 @@ class Registry:
         self.handlers: dict[Capability, RegisteredHandler] = {}
         self.limits, self.timing = limits, timing
         self.in_use = False
+        self.wanted: Callable[[Capability], bool] = lambda _: True
+        """Which of the handlers this process takes tasks for."""
         self.set_concurrency(concurrency)
+
+    @property
+    def offered(self) -> dict[Capability, RegisteredHandler]:
+        """The handlers that a worker declares to Orbit."""
+        return {capability: one for capability, one in self.handlers.items() if self.wanted(capability)}
 
     def set_concurrency(self, most: int) -> None:
         """Raises InvalidConfiguration."""

@@ -88,7 +88,7 @@ class Worker:
         registry = self._registry
         if self._begun:
             raise RuntimeError("run() of a WorkerRunner can only be called once")
-        if not registry.handlers:
+        if not (handlers := registry.offered):
             raise InvalidConfiguration("register a handler before you start the runner")
         wants_details()
         separate_loops()
@@ -97,7 +97,7 @@ class Worker:
         registration = new_worker_registration(
             client.credentials.queue_id,
             registry.concurrency,
-            registry.handlers,
+            handlers,
             cancellation_notifications=True,
             concurrency_keys=True,
         )
@@ -108,7 +108,7 @@ class Worker:
         self._begun = registry.in_use = True
         self.vitals = Vitals(limits)
         self.vitals.begun()
-        attempts = self._attempts = Attempts(registry.handlers.values(), registry.concurrency, limits)
+        attempts = self._attempts = Attempts(handlers.values(), registry.concurrency, limits)
         link = Link(
             dial,
             attempts,
