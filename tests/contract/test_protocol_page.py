@@ -39,7 +39,7 @@ BODIES = {
     "lease": ["leaseActive", "leaseInactive"],
     "commandResult": ["resultApplied", "resultEvidence"],
     "receipt": ["receiptGranted", "receiptFinished", "receiptEvidence"],
-    "finish": ["finishSucceeded", "finishFailed", "finishOther"],
+    "finish": ["finishSucceeded", "finishFailed", "finishLater", "finishOther"],
     "cancellation": ["cancellation"],
 }
 

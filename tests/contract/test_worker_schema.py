@@ -333,6 +333,8 @@ SEED_CASES: list[tuple[str, str, dict[str, Any], bool]] = [
             ("a sentence for a code", {"error_code": "it timed out", "retryable": ...}, False),
             ("not retryable", {"error_code": "TIMED_OUT", "retryable": False}, True),
             ("retryable", {"error_code": "TIMED_OUT", "retryable": True}, outcome == "FAILED"),
+            ("a floor", {"error_code": "BUSY", "retryable": True, "retry_after_ms": 30_000}, outcome == "FAILED"),
+            ("a floor without a retry", {"error_code": "BUSY", "retryable": False, "retry_after_ms": 30_000}, False),
             ("retryable null", {"error_code": "TIMED_OUT", "retryable": None}, False),
         )
     ),

@@ -19,11 +19,16 @@ import msgspec
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.members import optional_time, put_time, read_flag, read_object, read_word
-from orbit.protocol.json.values import Secret, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.json.strict import as_int
+from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
 from orbit.protocol.result import result_text
 from orbit.protocol.session.frame import parse_code
 
+RETRY_AFTER_MS_MAX: Final = COUNT_MAX
+"""Nearly 25 days: the longest `delay_ms` that consumers accept in an event."""
+
 _PROOF: Final = frozenset({"task_id", "attempt_id", "epoch", "lease_secret"})
+_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms"})
 _NAMED: Final = frozenset({"task_id", "attempt_id", "epoch"})
 _RECEIPT: Final = _NAMED | {"operation", "disposition", "task_state", "task_version", "recorded_at"}
 _RECEIPT_EXTRA: Final = frozenset({"lease_until", "decision", "next_available_at"})
@@ -189,6 +194,7 @@ class Finish:
     """A worker's report: the body of task.finish. `result` is canonical JSON text and does not appear in repr.
 
     FAILED, UNKNOWN and CANCELLED need an error code; SUCCEEDED must not have one. Only FAILED can be `retryable`.
+    Only a retryable report can have `retry_after_ms`: the next attempt waits at least so long.
     """
 
     attempt: Attempt
@@ -196,13 +202,12 @@ class Finish:
     result: str | None = field(default=None, repr=False)
     error_code: str | None = None
     retryable: bool = False
+    retry_after_ms: int | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
-        members = read_object(
-            body, path, _PROOF | {"outcome"}, frozenset({"result", "error_code", "retryable"}), lenient=lenient
-        )
+        members = read_object(body, path, _PROOF | {"outcome"}, _FINISH_EXTRA, lenient=lenient)
         outcome = read_word(Outcome, members["outcome"], f"{path}.outcome")
         return cls(
             attempt=Attempt.parse({name: members[name] for name in _PROOF}, path),
@@ -210,6 +215,7 @@ class Finish:
             result=result_text(members["result"], f"{path}.result") if "result" in members else None,
             error_code=_error_code(outcome, members, path),
             retryable=_retryable(outcome, members, path),
+            retry_after_ms=_retry_after_ms(members, path),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -221,6 +227,8 @@ class Finish:
             body["error_code"] = self.error_code
         if self.retryable:
             body["retryable"] = True
+        if self.retry_after_ms is not None:
+            body["retry_after_ms"] = self.retry_after_ms
         return body
 
 
@@ -238,6 +246,14 @@ def _retryable(outcome: Outcome, members: dict[str, Any], path: str) -> bool:
     if retryable and outcome is not Outcome.FAILED:
         raise InvalidValue(f"{path}.retryable", "is only allowed with FAILED")
     return retryable
+
+
+def _retry_after_ms(members: dict[str, Any], path: str) -> int | None:
+    if "retry_after_ms" not in members:
+        return None
+    if members.get("retryable") is not True:
+        raise InvalidValue(f"{path}.retry_after_ms", "is only allowed with retryable")
+    return as_int(members["retry_after_ms"], f"{path}.retry_after_ms", 0, RETRY_AFTER_MS_MAX)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -130,7 +130,8 @@ class Welcome:
     """The state of the session: the answer to the hello and to every capacity.
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
-    first capacity of the session. `drain` stays the same after a reconnect.
+    first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
+    `Finish.retry_after_ms`; older nodes refuse a report that has it.
     """
 
     instance_id: str
@@ -141,6 +142,7 @@ class Welcome:
     capacity: int
     drain: bool
     sequence: int | None = None
+    retry_after: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -148,7 +150,7 @@ class Welcome:
         required = frozenset(
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
-        members = read_object(body, path, required, frozenset({"sequence"}), lenient=lenient)
+        members = read_object(body, path, required, frozenset({"sequence", "retry_after"}), lenient=lenient)
         sequence = members.get("sequence")
         return cls(
             instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
@@ -159,6 +161,7 @@ class Welcome:
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             drain=read_flag(members["drain"], f"{path}.drain"),
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
+            retry_after=read_flag(members.get("retry_after", False), f"{path}.retry_after"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -174,6 +177,8 @@ class Welcome:
         }
         if self.sequence is not None:
             body["sequence"] = str(self.sequence)
+        if self.retry_after:
+            body["retry_after"] = True
         return body
 
 

@@ -7,6 +7,7 @@ once, that an unknown outcome is reported as unknown, and that memory stays limi
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from types import TracebackType
@@ -33,6 +34,8 @@ WorkerRegistration: TypeAlias = Hello
 """The identity of a worker process. Create it once with `new_worker_registration`, and use it for every connection."""
 
 _ASSIGN: Final = "task.assign"
+
+_log = logging.getLogger(__name__)
 
 
 def new_worker_registration(
@@ -96,6 +99,7 @@ class WorkerConnection:
             "cancellations", limits.cancellation_buffer, lambda: self.error
         )
         self._welcome: Welcome | None = None
+        self._warned_of_floor = False
         self._reader = asyncio.create_task(self._read(), name="orbit-worker-reader")
 
     @classmethod
@@ -214,7 +218,17 @@ class WorkerConnection:
 
         `report.result` is JSON text, not null, with at most 256 KiB as canonical text and 28 levels. Numbers keep their
         text. Otherwise, this raises InvalidRequest, and nothing is sent.
+
+        `report.retry_after_ms` is left out if the node is too old to know it, with one warning for each connection. It
+        is still the same report, so it can be repeated at any node.
         """
+        if report.retry_after_ms is not None and not self.welcome.retry_after:
+            report = replace(report, retry_after_ms=None)
+            if not self._warned_of_floor:
+                self._warned_of_floor = True
+                _log.warning(
+                    "worker: this Orbit node ignores retry_after, so retries can come sooner; upgrade the nodes"
+                )
         return await self._command("task.finish", _checked(report), message_id)
 
     async def resume(self, message_id: str, attempt: Attempt) -> WorkerLease:

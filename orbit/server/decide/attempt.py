@@ -69,12 +69,13 @@ class Facts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """A worker's report that counts. `result` is canonical JSON text."""
+    """A worker's report that counts. `result` is canonical JSON text. `retry_after_ms` is the shortest wait."""
 
     outcome: Outcome
     result: str | None = field(default=None, repr=False)
     error_code: str | None = None
     retryable: bool = False
+    retry_after_ms: int = 0
 
 
 _EVENTS: Final = {
@@ -99,7 +100,7 @@ def end(facts: Facts, what: Report | Lapse) -> Change:
             return _change(TaskState.SUCCEEDED, facts.attempt_id, result=what.result)
         case Outcome.FAILED:
             again = Decision.RETRYABLE_FAILURE if what.retryable else None
-            return _failed(facts, what.error_code, what.result, again)
+            return _failed(facts, what.error_code, what.result, again, what.retry_after_ms)
         case Outcome.UNKNOWN:
             return _unknown(facts, what.error_code)
         case Outcome.CANCELLED:
@@ -127,12 +128,14 @@ def _unknown(facts: Facts, error_code: str | None) -> Change:
     return again if isinstance(again, Change) else _review(facts.attempt_id, error_code, again)
 
 
-def _failed(facts: Facts, error_code: str | None, result: str | None, again: Decision | None) -> Change:
+def _failed(
+    facts: Facts, error_code: str | None, result: str | None, again: Decision | None, floor_ms: int = 0
+) -> Change:
     """The attempt certainly failed, or never started. `again` is the reason why another attempt is allowed."""
     reason: Decision | None = None
     # After a request to cancel, there is no other attempt. This needs no `decision`.
     if again is not None and not facts.cancel_requested:
-        following = _again(facts, again, uncertain=facts.effect_uncertain)
+        following = _again(facts, again, uncertain=facts.effect_uncertain, floor_ms=floor_ms)
         if isinstance(following, Change):
             return following
         reason = following
@@ -148,18 +151,19 @@ def _final(
     return _change(state, facts.attempt_id, decision=decision, result=result, error_code=error_code)
 
 
-def _again(facts: Facts, decision: Decision, *, uncertain: bool) -> Change | Decision:
-    """Schedule the next attempt, or return why it is not possible."""
+def _again(facts: Facts, decision: Decision, *, uncertain: bool, floor_ms: int = 0) -> Change | Decision:
+    """Schedule the next attempt, at least `floor_ms` from now, or return why it is not possible."""
     if uncertain and facts.recovery_safety is not RecoverySafety.IDEMPOTENT:
         return Decision.RECONCILIATION_REQUIRED
     if facts.attempt_count >= facts.max_attempts:
         return Decision.ATTEMPT_LIMIT
-    delay_ms = retry_delay_ms(
+    backoff_ms = retry_delay_ms(
         facts.attempt_count,
         initial_delay_ms=facts.initial_delay_ms,
         max_delay_ms=facts.max_delay_ms,
         attempt_id=facts.attempt_id,
     )
+    delay_ms = max(backoff_ms, floor_ms)
     available_at = facts.now + timedelta(milliseconds=delay_ms)
     if available_at >= facts.deadline_at or (
         facts.latest_start_at is not None and available_at >= facts.latest_start_at

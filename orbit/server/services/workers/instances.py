@@ -231,4 +231,5 @@ def _welcome(
         capacity=capacity,
         drain=drain,
         sequence=sequence,
+        retry_after=True,
     )

@@ -317,6 +317,7 @@ async def _finish(tx: Transaction, ledger: Ledger, command: Command, row: Row, r
             result=report.result,
             error_code=report.error_code,
             retryable=report.retryable,
+            retry_after_ms=report.retry_after_ms or 0,
         ),
     )
     record = Record(

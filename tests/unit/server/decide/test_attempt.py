@@ -245,3 +245,14 @@ def test_what_a_worker_said_is_in_no_repr() -> None:
     report = Report(outcome=Outcome.FAILED, error_code="E", result='"my-secret"')
     assert "my-secret" not in repr(report)
     assert "my-secret" not in repr(end(facts(), report))
+
+
+@pytest.mark.parametrize(("floor_ms", "delay_ms"), [(0, 1), (1, 1), (30_000, 30_000)])
+def test_a_retry_waits_for_the_longer_of_the_backoff_and_the_workers_floor(floor_ms: int, delay_ms: int) -> None:
+    change = end(facts(), Report(outcome=Outcome.FAILED, error_code="E", retryable=True, retry_after_ms=floor_ms))
+    assert (change.delay_ms, change.available_at) == (delay_ms, NOW + delay_ms * MS)
+
+
+def test_a_floor_beyond_the_deadline_ends_the_task_with_the_workers_error() -> None:
+    change = end(facts(), Report(outcome=Outcome.FAILED, error_code="E", retryable=True, retry_after_ms=3_600_000))
+    assert (change.state, change.decision, change.error_code) == (TaskState.FAILED, Decision.DEADLINE_EXCEEDED, "E")

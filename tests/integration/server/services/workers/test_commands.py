@@ -14,7 +14,7 @@ from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
-from orbit.protocol.worker.attempt import AttemptState, Disposition, Operation, Outcome
+from orbit.protocol.worker.attempt import AttemptState, Disposition, Finish, Operation, Outcome
 from tests.support.platform.deliveries import open_node
 from tests.support.platform.workshop import Workshop
 from tests.support.wire.worker_client import report
@@ -598,3 +598,19 @@ async def test_reports_of_one_attempt_at_once_end_it_once(shop: Workshop, hand: 
     assert {one.receipt.task_state for one in applied} == {TaskState(task["state"])}
     assert len(applied) == (4 if task["state"] == "SUCCEEDED" else 2)
     assert len(await shop.table("evidence", attempt_id=attempt.attempt_id)) == 1
+
+
+async def test_a_retry_waits_for_the_workers_floor_and_the_report_is_the_same_without_it(
+    shop: Workshop, hand: Hand
+) -> None:
+    """A worker leaves the floor out for an older node."""
+    task_id = await shop.submit(retry={"max_attempts": 2, "initial_delay_ms": 1, "max_delay_ms": 1})
+    attempt, message_id = await hand.run(), new_id()
+    failure = Finish(attempt=attempt, outcome=Outcome.FAILED, error_code="BUSY", retryable=True, retry_after_ms=90_000)
+
+    first = await hand.tell(failure, message_id)
+
+    assert (await shop.events(task_id))[-1]["data"]["delay_ms"] == 90_000
+    assert await hand.claim() == []
+    for repeated_as in (message_id, new_id()):
+        assert (await hand.tell(replace(failure, retry_after_ms=None), repeated_as)).receipt == first.receipt
