@@ -7,20 +7,29 @@ from datetime import timedelta
 
 import click
 
-from orbit.sdk import WorkerRunner
+from orbit.sdk import InvalidConfiguration, WorkerRunner
+from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound
 from orbit.terminal.examples import examples
-from orbit.terminal.options import drain_option
+from orbit.terminal.options import drain_option, processes_options
 
 
 @click.command(
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog=examples("orbit worker shop.worker:runner", "orbit worker shop.worker:runner --drain 2m"),
+    epilog=examples("orbit worker shop.worker:runner", "orbit worker shop.worker:runner --processes --drain 2m"),
 )
 @click.argument("runner", metavar="MODULE:RUNNER")
+@processes_options
 @drain_option
-def worker(*, runner: str, drain: timedelta) -> None:
+def worker(
+    *,
+    runner: str,
+    processes: bool | None,
+    max_tasks_per_child: int | None,
+    max_memory_per_child: int | None,
+    drain: timedelta,
+) -> None:
     """Run the handlers of a WorkerRunner until SIGTERM or SIGINT.
 
     MODULE:RUNNER is its name: worker:runner is the variable `runner` in worker.py. The module is searched in the
@@ -38,4 +47,8 @@ def worker(*, runner: str, drain: timedelta) -> None:
         raise click.UsageError(f"{runner}: {error}") from None
     if not isinstance(found, WorkerRunner):
         raise click.UsageError(f"{runner}: is not a WorkerRunner or an App")
+    try:
+        registry_of(found).set_processes(processes, max_tasks_per_child, max_memory_per_child)
+    except InvalidConfiguration as error:
+        raise click.UsageError(str(error)) from None
     raise SystemExit(found.main(drain_s=drain.total_seconds()))

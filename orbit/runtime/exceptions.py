@@ -83,11 +83,15 @@ def line_of(error: BaseException) -> str:
 
 
 def portable_line(error: BaseException) -> str:
-    """Return `line_of` in printable characters, and without the folder from which Python has imported the file.
+    """Return `line_of` as `portable` writes it."""
+    return portable(line_of(error))
+
+
+def portable(line: str) -> str:
+    """Return `file:number` in printable characters, and without the folder from which Python has imported the file.
 
     So the same line has the same text on every machine, and in every release that has a folder of its own.
     """
-    line = line_of(error)
     folders = (f"{os.path.abspath(one).rstrip('/')}/" for one in sys.path)  # noqa: PTH100 - a link must stay as it is
     return _escaped(min((line.removeprefix(one) for one in folders), key=len, default=line))[-LINE_MAX:]
 

@@ -118,7 +118,14 @@ if TYPE_CHECKING:
     from orbit.sdk.http.credentials import Credentials
     from orbit.sdk.http.tasks import SubmitResult
     from orbit.sdk.runner.counts import RunnerCounts
-    from orbit.sdk.runner.handlers import Cancelled, StopReason, TaskContext, WorkerCancelled, WorkerFailure
+    from orbit.sdk.runner.handlers import (
+        Cancelled,
+        StopReason,
+        TaskContext,
+        WorkerCancelled,
+        WorkerFailure,
+        WorkerInterrupted,
+    )
     from orbit.sdk.runner.health import Health
     from orbit.sdk.runner.service import WorkerRunner
     from orbit.sdk.schedules import Occurrence
@@ -175,7 +182,7 @@ else:
             "orbit.sdk.http.credentials": "Credentials",
             "orbit.sdk.http.tasks": "SubmitResult",
             "orbit.sdk.runner.counts": "RunnerCounts",
-            "orbit.sdk.runner.handlers": "Cancelled StopReason TaskContext WorkerCancelled WorkerFailure",
+            "orbit.sdk.runner.handlers": "Cancelled StopReason TaskContext WorkerCancelled WorkerFailure WorkerInterrupted",
             "orbit.sdk.runner.health": "Health",
             "orbit.sdk.runner.service": "WorkerRunner",
             "orbit.sdk.schedules": "Occurrence",
@@ -306,6 +313,7 @@ __all__ = [
     "WorkerDisconnected",
     "WorkerError",
     "WorkerFailure",
+    "WorkerInterrupted",
     "WorkerLease",
     "WorkerProtocolError",
     "WorkerRegistration",

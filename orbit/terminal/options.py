@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -12,7 +13,10 @@ from orbit.runtime.settings import SettingsError, clean
 from orbit.terminal.durations import Duration
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Never
+
+F = TypeVar("F", bound="Callable[..., Any]")
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON objects, one on each line.")
 drain_option: Final = click.option(
@@ -22,6 +26,38 @@ drain_option: Final = click.option(
     show_default=True,
     help="How long started tasks may go on after a signal.",
 )
+
+
+class Size(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript
+    """An amount of memory, in bytes. It needs a unit, because other programs count in bytes, KiB or MiB."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Read the size, or end the command with a message."""
+        found = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]+)?) ?([KMG])I?B?", str(value).strip().upper())
+        if not found or not float(found[1]):
+            self.fail("must be a number above 0 with K, M or G, such as 500M", param, ctx)
+        return int(float(found[1]) * 1024 ** " KMG".index(found[2]))
+
+
+def processes_options(command: F) -> F:
+    """Add the options that `Registry.set_processes` takes."""
+    for option in (
+        click.option(
+            "--max-memory-per-child",
+            type=Size(),
+            help="Replace a child after the task in which its memory has exceeded this, such as 500M.",
+        ),
+        click.option("--max-tasks-per-child", type=click.IntRange(1), help="Replace a child after so many tasks."),
+        click.option(
+            "--processes/--threads",
+            default=None,
+            help="Run plain functions in child processes, which are killed at their time limit, or in threads.",
+        ),
+    ):
+        command = option(command)
+    return command
 
 
 class AddressOption(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript

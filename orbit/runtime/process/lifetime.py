@@ -8,6 +8,7 @@ example in the resolver. This module imports only small modules of the standard 
 from __future__ import annotations
 
 import atexit
+import faulthandler
 import os
 import signal
 import sys
@@ -87,6 +88,12 @@ def begin(*, drains: bool = False, as_shell: bool = False) -> None:
     _early.begun, _early.drains, _early.as_shell = True, drains, as_shell
     for which in SIGNALS:
         signal.signal(which, _early)
+
+
+def show_crashes() -> None:
+    """If C code crashes the process, write the lines of its threads to stderr. Otherwise nothing says where."""
+    if not faulthandler.is_enabled():
+        faulthandler.enable(2)
 
 
 def received() -> list[signal.Signals]:

@@ -20,6 +20,8 @@ from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.link import Link
 from orbit.sdk.runner.live import Execution, Identity, Live
 from orbit.sdk.runner.pipeline import Pipeline
+from orbit.sdk.runner.processes.children import Children
+from orbit.sdk.runner.processes.server import ForkServer
 from orbit.sdk.runner.rules import room
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.session.changes import Changes
@@ -64,7 +66,10 @@ class Places:
 class Attempts:
     """The attempts of a runner, and the `Holder` for its link."""
 
-    def __init__(self, handlers: Iterable[RegisteredHandler], concurrency: int, limits: Limits) -> None:
+    def __init__(
+        self, handlers: Iterable[RegisteredHandler], concurrency: int, limits: Limits, server: ForkServer | None = None
+    ) -> None:
+        """With a `server`, sync handlers run in its children."""
         self._handlers: Mapping[Capability, RegisteredHandler] = MappingProxyType(
             {one.capability: one for one in handlers}
         )
@@ -74,7 +79,11 @@ class Attempts:
         self._link: Link | None = None
         self._pipeline: Pipeline | None = None
         self._places = Places(concurrency, self.changes)
-        self._threads = Threads(concurrency, self.changes.notify)
+        self._slots: Threads | Children = (
+            Threads(concurrency, self.changes.notify)
+            if server is None
+            else Children(server, limits, self.changes, self._fail)
+        )
         self._tally = Tally(self.changes.notify)
         self._live: dict[Identity, Live] = {}
         self._tasks: dict[asyncio.Task[Execution], Live] = {}
@@ -84,7 +93,7 @@ class Attempts:
     def use(self, link: Link) -> None:
         """Set the link, before it runs."""
         self._link = link
-        self._pipeline = Pipeline(link, self._places, self._threads, self._tally, self._limits)
+        self._pipeline = Pipeline(link, self._places, self._slots, self._tally, self._limits)
 
     @property
     def counts(self) -> RunnerCounts:
@@ -107,10 +116,20 @@ class Attempts:
         """The capacity to announce."""
         held = self._live.values()
         return room(
-            self._threads.room,
+            self._slots.room,
             lingering=sum(live.judged and live.running for live in held),
             reporting=sum(live.judged and not live.settled for live in held),
         )
+
+    def stalled(self) -> str | None:
+        """Return why no task can run until the worker is restarted, or None. Safe in any thread."""
+        if isinstance(self._slots, Children) and self._slots.all_refused:
+            return "no child process can start"
+        now = lease_clock.now()
+        held = [live for live in tuple(self._live.values()) if live.running and live.time_limit < now]
+        if sum(live.call is not None and not live.call.killable for live in held) >= self._concurrency:
+            return "every place is held by a handler that is beyond its time limit"
+        return None
 
     @property
     def draining(self) -> bool:
@@ -201,12 +220,21 @@ class Attempts:
         for live in self._live.values():
             if live.running:
                 _log.error("attempt %s: its handler does not end; not waiting any longer", live.attempt.attempt_id)
-        self._threads.close()
+        if isinstance(self._slots, Children):
+            await self._slots.retire(CANCEL_S)
+
+    def end_slots(self) -> None:
+        """Let the threads end, or kill the children. This is apart from `close`, which can be cancelled."""
+        self._slots.close()
+
+    def _fail(self, error: BaseException) -> None:
+        self.defect = self.defect or error
+        self.changes.notify()
 
     def _ended(self, task: asyncio.Task[Execution]) -> None:
         live = self._tasks.pop(task)
         if not live.running:
             del self._live[live.identity]
         if not task.cancelled() and (error := task.exception()) is not None:
-            self.defect = self.defect or error
+            self._fail(error)
         self.changes.notify()

@@ -7,11 +7,14 @@ stopped after a request to cancel. After any other end, the effect is unknown an
 from __future__ import annotations
 
 import inspect
+import math
 import re
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import timedelta
 from enum import StrEnum
 from typing import Any, Final, TypeAlias
 
@@ -53,15 +56,26 @@ class WorkerFailure(Exception):
 
     `code` is a stable name of capital letters, digits and underscores. Set `retryable` only if another attempt is safe,
     for example because nothing was done yet; never for a timeout with an unknown effect. `details` is JSON that is
-    stored as the attempt's result. Raises ValueError for an invalid code.
+    stored as the attempt's result. The next attempt waits at least `retry_after_s`. Raises ValueError for an invalid
+    code or time.
     """
 
     # For subclasses that do not call `super().__init__()`.
     retryable: bool = False
     details: Any = None
+    retry_after_s: float | None = None
 
-    def __init__(self, code: str, retryable: bool = False, details: Any = None) -> None:
+    def __init__(
+        self,
+        code: str,
+        retryable: bool = False,
+        details: Any = None,
+        *,
+        retry_after_s: float | timedelta | None = None,
+    ) -> None:
         super().__init__(_code(code))
+        if retry_after_s is not None:
+            self.retry_after_s = wait_s(retry_after_s)
         self.code = code
         self.retryable = retryable
         self.details = details
@@ -83,11 +97,26 @@ class WorkerCancelled(Exception):
         self.details = details
 
 
+class WorkerInterrupted(KeyboardInterrupt):
+    """Raised in a handler in a child process that was told to stop and has not. The process is killed soon after.
+
+    It is a KeyboardInterrupt so that `except Exception` lets it pass, and libraries clean up as they do after Ctrl-C.
+    """
+
+
 def _code(code: str) -> str:
     try:
         return parse_code(code, "code")
     except InvalidValue as error:
         raise ValueError(str(error)) from None
+
+
+def wait_s(given: float | timedelta) -> float:
+    """Return seconds, also for the digits of a Retry-After header, and 0 for the past. Raises ValueError."""
+    with suppress(TypeError, ValueError, OverflowError):
+        if math.isfinite(seconds := given.total_seconds() if isinstance(given, timedelta) else float(given)):
+            return max(0.0, seconds)
+    raise ValueError("retry_after_s: must be a number of seconds or a timedelta")
 
 
 class Cancelled:

@@ -15,10 +15,14 @@ HEARTBEATS_MISSED: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """A runner's health at one moment. If it is not healthy, `reasons` explains why."""
+    """A runner's health at one moment. If it is not healthy, `reasons` explains why.
+
+    `stalled` is the reason, if there is one, that calls for a restart. An Orbit that does not answer is no such reason.
+    """
 
     healthy: bool
     reasons: tuple[str, ...] = ()
+    stalled: str | None = None
 
 
 class Vitals:
@@ -31,9 +35,16 @@ class Vitals:
         self._acknowledged_at: float | None = None
         self._deaf: str | None = None
         self._ended: str | None = "it has not been started"
+        self._blocked_since: float | None = None
+        self._no_place: Callable[[], str | None] = lambda: None
 
-    def begun(self) -> None:
-        """The runner was started."""
+    def blocked(self, *, now: bool) -> None:
+        """The event loop has stopped answering, or answers again."""
+        self._blocked_since = self._clock() if now else None
+
+    def begun(self, no_place: Callable[[], str | None] = lambda: None) -> None:
+        """The runner was started. `no_place` returns why no handler can run any more."""
+        self._no_place = no_place
         self._ended = None
         self._waiting_since = self._clock()
 
@@ -65,7 +76,10 @@ class Vitals:
         if self._ended is not None:
             return Health(healthy=False, reasons=(self._ended,))
         now = self._clock()
-        reasons = []
+        stalled, blocked_since = self._no_place(), self._blocked_since
+        if blocked_since is not None and now - blocked_since > HEARTBEATS_MISSED * self._limits.heartbeat_s:
+            stalled = f"the worker's event loop has been blocked for {now - blocked_since:.0f} s"
+        reasons = [] if stalled is None else [stalled]
         if self._deaf is not None:
             reasons.append(f"the session's task for {self._deaf} has ended unexpectedly")
         waiting_since, acknowledged_at = self._waiting_since, self._acknowledged_at
@@ -73,4 +87,4 @@ class Vitals:
             reasons.append(f"no welcome for {now - waiting_since:.0f} s")
         if acknowledged_at is not None and now - acknowledged_at > HEARTBEATS_MISSED * self._limits.heartbeat_s:
             reasons.append(f"no answer to a heartbeat for {now - acknowledged_at:.0f} s")
-        return Health(healthy=not reasons, reasons=tuple(reasons))
+        return Health(healthy=not reasons, reasons=tuple(reasons), stalled=stalled)

@@ -13,6 +13,8 @@ import threading
 import time
 from typing import Final
 
+from orbit.sdk.runner.health import Vitals
+
 LOOK_S: Final = 0.5
 """How often to check the event loop."""
 
@@ -25,7 +27,8 @@ _log = logging.getLogger(__name__)
 class LagWatch:
     """Watches the event loop between `start` and `stop`. It logs one warning each time the loop is blocked."""
 
-    def __init__(self, *, look_s: float = LOOK_S, warn_s: float = WARN_S) -> None:
+    def __init__(self, vitals: Vitals, *, look_s: float = LOOK_S, warn_s: float = WARN_S) -> None:
+        self._vitals = vitals
         self._look_s = look_s
         self._warn_s = warn_s
         self._loop = asyncio.get_running_loop()
@@ -55,8 +58,10 @@ class LagWatch:
             except RuntimeError:  # the loop is closed
                 return
             if not self._answered.wait(self._warn_s):
+                self._vitals.blocked(now=True)
                 self._warn()
                 self._answered.wait()
+                self._vitals.blocked(now=False)
                 if not self._over.is_set():
                     _log.warning("the event loop runs again after %.1f s", time.monotonic() - asked_at)
 

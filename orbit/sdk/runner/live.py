@@ -7,13 +7,14 @@ other tasks can change the attempt during a step: with a new lease, or a reason 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt
-from orbit.sdk.runner.call import Call
+from orbit.sdk.runner.call import AnyCall
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.outcome import Report
 from orbit.sdk.runner.rules import NEXT_STAGES, Stage
@@ -50,7 +51,9 @@ class Live:
         """Whether the report is decided. The handler may still be running."""
         self.settled = False
         """Whether the platform needs no more messages about this attempt."""
-        self.call: Call | None = None
+        self.call: AnyCall | None = None
+        self.time_limit = math.inf
+        """The end of the attempt's time, once the handler was called."""
         self.renewing: asyncio.Task[None] | None = None
         """The task that renews the lease. It belongs to the pipeline."""
 
@@ -65,16 +68,16 @@ class Live:
     @property
     def running(self) -> bool:
         """Whether its handler is running."""
-        return self.call is not None and not self.call.done
+        return self.call is not None and self.call.word is None
 
     def notify(self) -> None:
         """Wake up all waiting tasks."""
         self.changes.notify()
         self._changed()
 
-    def begin(self, call: Call) -> None:
+    def begin(self, call: AnyCall, time_limit: float) -> None:
         """Record that the handler was called."""
-        self.call = call
+        self.call, self.time_limit = call, time_limit
         self.notify()
 
     def cancel(self) -> None:
@@ -103,6 +106,8 @@ class Live:
         deadline = lease.ends_at()
         if deadline is not None and self.stopped is None:
             self.deadline = max(self.deadline, deadline)
+            if self.call is not None:
+                self.call.leased_until(self.deadline)
             self.notify()
 
     def lost(self) -> None:

@@ -8,6 +8,7 @@
 | raised WorkerCancelled, and was asked     | CANCELLED                            | UNKNOWN        |
 | raised WorkerCancelled unasked            | UNKNOWN                              | UNKNOWN        |
 | raised anything else, SystemExit included | UNKNOWN                              | UNKNOWN        |
+| ended its child process, or was killed    | UNKNOWN                              | UNKNOWN        |
 | did not end                               |                                      | UNKNOWN        |
 | was never called                          | FAILED: nothing was done             | the same       |
 
@@ -18,7 +19,9 @@ exception, and what the handler reported too late. It never has the exception's 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
@@ -31,9 +34,9 @@ from orbit.protocol.json import strict
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX, result_text
 from orbit.protocol.session.frame import parse_code
-from orbit.protocol.worker.attempt import Outcome
+from orbit.protocol.worker.attempt import RETRY_AFTER_MS_MAX, Outcome
 from orbit.runtime.exceptions import portable_line
-from orbit.sdk.runner.handlers import StopReason, WorkerCancelled, WorkerFailure
+from orbit.sdk.runner.handlers import StopReason, WorkerCancelled, WorkerFailure, WorkerInterrupted, wait_s
 from orbit.sdk.usercode.exceptions import class_name, is_a, members
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 
@@ -43,6 +46,7 @@ class Code(StrEnum):
 
     HANDLER_RAISED = "HANDLER_RAISED"
     HANDLER_EXITED = "HANDLER_EXITED"
+    HANDLER_CRASHED = "HANDLER_CRASHED"
     HANDLER_CANCELLED = "HANDLER_CANCELLED"
     HANDLER_NOT_CALLED = "HANDLER_NOT_CALLED"
     CANCELLED_UNCONFIRMED = "CANCELLED_UNCONFIRMED"
@@ -60,8 +64,9 @@ REASONS: Final[Mapping[Code, str]] = MappingProxyType(
     {
         Code.HANDLER_RAISED: "the handler raised an exception",
         Code.HANDLER_EXITED: "the handler asked for the process's end",
+        Code.HANDLER_CRASHED: "the handler's process ended",
         Code.HANDLER_CANCELLED: "the handler was cancelled, and nobody had asked for that",
-        Code.HANDLER_NOT_CALLED: "the handler was not called: it had no time or no thread, or the worker ended",
+        Code.HANDLER_NOT_CALLED: "the handler was not called: it had no time, thread or process, or the worker ended",
         Code.CANCELLED_UNCONFIRMED: "the handler was cancelled on request and did not say what it left",
         Code.CANCELLED_UNASKED: "the handler said that it was cancelled, and nobody had asked for that",
         Code.CANCELLED_UNCALLED: "the cancellation was asked for before the handler was called",
@@ -101,6 +106,7 @@ class Failed:
     code: str
     retryable: bool
     details: str | None = field(repr=False)
+    retry_after_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +121,8 @@ class Withdrew:
 class Broke:
     """The effect of the handler is unknown.
 
-    `exception` is a class name, and `line` where it was raised. `part` is the class and the path of what cannot
-    be a result.
+    `exception` is a class name, or the name of the signal that ended a process, and `line` is where that happened.
+    `part` is the class and the path of what cannot be a result.
     """
 
     code: Code
@@ -151,6 +157,7 @@ class Report:
     error_code: str | None = None
     retryable: bool = False
     result: str | None = field(default=None, repr=False)
+    retry_after_ms: int | None = None
 
 
 def error_of(word: Word) -> str | None:
@@ -190,6 +197,8 @@ def raised(error: BaseException, limits: Limits) -> Word:
         return word
     if all_are(asyncio.CancelledError):
         return Broke(Code.HANDLER_CANCELLED)
+    if all_are(WorkerInterrupted):
+        return Broke(Code.HANDLER_CANCELLED, line=portable_line(error))
     exited = all_are(SystemExit, KeyboardInterrupt, GeneratorExit)
     return Broke(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error), line=portable_line(error))
 
@@ -206,11 +215,20 @@ def _own_word(errors: Sequence[Any], limits: Limits) -> Word | None:
         details = text_of(first.details, limits)
         if is_a(first, WorkerCancelled):
             return Withdrew(code, details)
-        return Failed(code, all(bool(one.retryable) for one in errors), details)
+        retryable = all(bool(one.retryable) for one in errors)
+        return Failed(code, retryable, details, _longest_wait_ms(errors) if retryable else None)
     except (Unfit, TooLarge) as error:
         return _refused(error)
     except BaseException:  # noqa: BLE001 - a subclass may not have called `super().__init__()`, or have properties
         return None
+
+
+def _longest_wait_ms(failures: Sequence[Any]) -> int | None:
+    waits = []
+    for one in failures:
+        with suppress(ValueError):  # None, or a subclass uses the name for something else
+            waits.append(math.ceil(min(1000 * wait_s(one.retry_after_s), RETRY_AFTER_MS_MAX)))
+    return max(waits, default=None)
 
 
 def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
@@ -225,14 +243,16 @@ def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
     match word:
         case Returned(result):
             report = Report(outcome=Outcome.SUCCEEDED, result=result)
-        case Failed(code, retryable, details):
-            report = Report(outcome=Outcome.FAILED, error_code=code, retryable=retryable, result=details)
+        case Failed(code, retryable, details, wait_ms):
+            report = Report(
+                outcome=Outcome.FAILED, error_code=code, retryable=retryable, result=details, retry_after_ms=wait_ms
+            )
         case Withdrew(code, details) if asked:
             report = Report(outcome=Outcome.CANCELLED, error_code=code, result=details)
         case Withdrew():
             report = unknown(Code.CANCELLED_UNASKED)
-        case Broke(Code.HANDLER_CANCELLED) if stop is not None:
-            report = unknown(_STOPPED[stop])
+        case Broke(Code.HANDLER_CANCELLED, line=line) if stop is not None:
+            report = unknown(_STOPPED[stop], line=line)
         case Broke(broken, exception, part, line):
             report = unknown(broken, exception=exception, part=part, line=line)
     return report

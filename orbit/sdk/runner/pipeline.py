@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Final, Protocol
+from typing import Protocol
 
 from orbit import tracing
 from orbit.protocol.json.values import new_id
@@ -19,19 +19,19 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
 from orbit.protocol.worker.attempt import Disposition, Finish
 from orbit.runtime import lease_clock
-from orbit.sdk.runner.call import Call
+from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
-from orbit.sdk.runner.handlers import StopReason, TaskContext
+from orbit.sdk.runner.handlers import Cancelled, StopReason
+from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, judge, uncalled, unknown
-from orbit.sdk.runner.rules import GRACE_S, Asked, Stage, Then, after_report, renew_at
+from orbit.sdk.runner.processes.children import Children
+from orbit.sdk.runner.processes.messages import Job
+from orbit.sdk.runner.rules import GRACE_S, Asked, Stage, Then, after_report, renew_at, why_late
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.worker.connection import WorkerConnection
 from orbit.sdk.worker.lease import WorkerResult
-
-LAPSE_TOLERANCE_S: Final = 0.5
-"""If a handler is stopped so close to the attempt's deadline, the reason is the deadline, not a lost lease."""
 
 _log = logging.getLogger(__name__)
 
@@ -57,10 +57,10 @@ class Places(Protocol):
 class Pipeline:
     """The steps of an attempt."""
 
-    def __init__(self, link: Link, places: Places, threads: Threads, tally: Tally, limits: Limits) -> None:
+    def __init__(self, link: Link, places: Places, slots: Threads | Children, tally: Tally, limits: Limits) -> None:
         self._link = link
         self._places = places
-        self._threads = threads
+        self._slots = slots
         self._tally = tally
         self._limits = limits
 
@@ -143,25 +143,18 @@ class Pipeline:
         if execution.stage is not Stage.RUNNING:
             return execution
         live = execution.live
-        call = Call(
-            execution.handler,
-            execution.task.payload,
-            self._context(execution),
-            threads=self._threads,
-            limits=self._limits,
-            ended=live.notify,
-            span=tracing.attempt(execution.task),
-        )
-        live.begin(call)
-        while not await live.changes.until(lambda: call.done or live.stopped is not None, lambda: live.deadline):
+        assert execution.deadline is not None, "set by the start"
+        call = self._begin(execution, execution.deadline)
+        live.begin(call, execution.deadline)
+        while not await live.changes.until(lambda: not live.running or live.stopped is not None, lambda: live.deadline):
             if lease_clock.now() >= live.deadline:
                 live.stop(_why_late(execution))
         if (call.ended_at or 0.0) > live.deadline:
             # The handler ended after its deadline, before the event loop could tell it to stop.
             live.stop(_why_late(execution))
         if live.stopped is not None:
-            await live.changes.until(lambda: call.done, lease_clock.now() + GRACE_S[live.stopped])
-        if not call.done:
+            await live.changes.until(lambda: not live.running, lease_clock.now() + GRACE_S[live.stopped])
+        if live.running and not call.killable:
             _log.error(
                 "handler %s: attempt %s was told to stop (%s) but does not end; its place stays occupied",
                 execution.handler,
@@ -173,22 +166,18 @@ class Pipeline:
         report = judge(word, _told(execution), asked=live.asked)
         return execution.to(Stage.REPORTING, report=report, unheard=word is None)
 
-    def _context(self, execution: Execution) -> TaskContext:
-        task = execution.task
-        assert execution.deadline is not None, "set by the start"
-        return TaskContext(
-            task_id=task.task_id,
-            attempt_id=execution.live.attempt.attempt_id,
-            attempt_number=task.attempt_number,
-            max_attempts=task.max_attempts,
-            deadline=lease_clock.to_monotonic(execution.deadline),
-            clock=lease_clock.monotonic_that_goes_on(),
-            effect_uncertain=task.effect_uncertain,
-            concurrency_key=task.concurrency_key,
-            concurrency_token=task.concurrency_token,
-            retry_of=task.retry_of,
-            key=task.key,
-            labels=task.labels,
+    def _begin(self, execution: Execution, deadline: float) -> AnyCall:
+        live, task, handler = execution.live, execution.task, execution.handler
+        if isinstance(self._slots, Children) and not handler.is_async:
+            return self._slots.call(Job(task, live.attempt.attempt_id, deadline), live.deadline, live.notify)
+        return Call(
+            handler,
+            task.payload,
+            context_of(task, live.attempt.attempt_id, deadline, Cancelled()),
+            threads=self._slots if isinstance(self._slots, Threads) else None,
+            limits=self._limits,
+            ended=live.notify,
+            span=tracing.attempt(task),
         )
 
     async def _renew(self, execution: Execution) -> None:
@@ -246,6 +235,7 @@ class Pipeline:
             result=report.result,
             error_code=report.error_code,
             retryable=report.retryable,
+            retry_after_ms=report.retry_after_ms,
         )
         return await self._link.ask(
             Asked.FINISH, lambda connection: connection.finish(execution.finish_id, finish), give_up=lambda _: False
@@ -277,11 +267,8 @@ def _left_behind(execution: Execution) -> dict[str, int]:
 
 
 def _why_late(execution: Execution) -> StopReason:
-    """Return why a handler must stop at a deadline: that of the attempt, or that of a lease that was not renewed."""
     assert execution.deadline is not None, "set by the start"
-    if execution.live.deadline >= execution.deadline - LAPSE_TOLERANCE_S:
-        return StopReason.DEADLINE
-    return StopReason.LEASE_LOST
+    return why_late(execution.live.deadline, execution.deadline)
 
 
 def _told(execution: Execution) -> StopReason | None:

@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.output import OutputFailed, write_lines
-from orbit.runtime.process.lifetime import is_finishing, keep_exit_code
+from orbit.runtime.process.lifetime import is_finishing, keep_exit_code, show_crashes
 from orbit.runtime.process.loop import run
 from orbit.runtime.process.streams import background_stderr, occupy_closed
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
@@ -70,6 +70,7 @@ class Program:
         """Return the exit code."""
         occupy_closed()
         background_stderr()
+        show_crashes()
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
         code: int | None = None
 

@@ -27,6 +27,9 @@ class Registry:
         self.wanted: Callable[[Capability], bool] = lambda _: True
         """Which of the handlers this process takes tasks for."""
         self.set_concurrency(concurrency)
+        self.processes = False
+        self.max_tasks_per_child: int | None = None
+        self.max_bytes_per_child: int | None = None
 
     @property
     def offered(self) -> dict[Capability, RegisteredHandler]:
@@ -40,6 +43,20 @@ class Registry:
         if not 1 <= most <= CAPACITY_MAX:
             raise InvalidConfiguration(f"concurrency: from 1 to {CAPACITY_MAX}")
         self.concurrency = most
+
+    def set_processes(self, processes: bool | None, most_tasks: int | None, most_bytes: int | None) -> None:
+        """Change the settings that are not None. Raises InvalidConfiguration."""
+        if processes not in (None, True, False):
+            raise InvalidConfiguration("processes: must be True or False; concurrency says how many there are")
+        self.processes = self.processes if processes is None else bool(processes)
+        for name, most in (("max_tasks_per_child", most_tasks), ("max_bytes_per_child", most_bytes)):
+            if most is None:
+                continue
+            if not isinstance(cast("object", most), Real) or not most >= 1:
+                raise InvalidConfiguration(f"{name}: must be a number of at least 1, or None")
+            if not self.processes:
+                raise InvalidConfiguration("a limit for each child needs processes=True, or --processes")
+            setattr(self, name, most)
 
     def add(self, registered: RegisteredHandler) -> None:
         """Raises InvalidConfiguration."""

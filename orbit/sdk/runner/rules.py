@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.worker.attempt import Outcome
@@ -37,6 +37,28 @@ GRACE_S: Final[Mapping[StopReason, float]] = MappingProxyType(
 )
 """How long to wait for a handler that must stop, before its attempt is reported without its outcome."""
 
+
+class Force(NamedTuple):
+    """So many seconds after a handler in a child process was told to stop, it gets an exception, and it is killed."""
+
+    interrupt_s: float
+    kill_s: float
+
+
+FORCE: Final[Mapping[StopReason, Force]] = MappingProxyType(
+    {
+        # Its outcome still counts, so it has time to say what it has left.
+        StopReason.CANCEL_REQUESTED: Force(5.0, 7.0),
+        # The work ends before the report lets another attempt begin. The rest is for cleaning up.
+        StopReason.DEADLINE: Force(0.05, 2.0),
+        # Within the safety margin of a lease.
+        StopReason.LEASE_LOST: Force(0.05, 0.15),
+        StopReason.SHUTDOWN: Force(0.4, 0.9),
+    }
+)
+
+LAPSE_TOLERANCE_S: Final = 0.5
+"""If a handler is stopped so close to the attempt's deadline, the reason is the deadline, not a lost lease."""
 
 DEFECTS_MAX: Final = 30
 """How often to try an operation that the platform answers with INTERNAL. This takes about half a minute.
@@ -142,6 +164,11 @@ def room(concurrency: int, lingering: int, reporting: int) -> int:
     if reporting > concurrency:
         return 0
     return min(CAPACITY_MAX, max(0, concurrency - lingering))
+
+
+def why_late(lease_deadline: float, attempt_deadline: float) -> StopReason:
+    """Return why a handler must stop at the end of its lease: the attempt's time is over, or a renewal is missing."""
+    return StopReason.DEADLINE if lease_deadline >= attempt_deadline - LAPSE_TOLERANCE_S else StopReason.LEASE_LOST
 
 
 def renew_at(now: float, deadline: float) -> float:

@@ -42,17 +42,31 @@ H = TypeVar("H", bound=AnyHandler)
 class WorkerRunner:
     """Runs the registered handlers, at most `concurrency` at a time, until `stop()`.
 
-    Async handlers run in the event loop and must not block it. Sync handlers run in threads. For each attempt, the
-    handler is called at most once, after the platform has confirmed the start. It is told to stop when its time or its
-    lease is over. Call all methods except `health` and `healthy` in the event loop that runs `run()`.
+    Async handlers run in the event loop and must not block it. Sync handlers run in threads, or with `processes` in
+    child processes, which are killed if they do not stop. For each attempt, the handler is called at most once, after
+    the platform has confirmed the start. It is told to stop when its time or its lease is over. Call all methods except
+    `health` and `healthy` in the event loop that runs `run()`.
     """
 
-    def __init__(self, *, concurrency: int = 4, limits: Limits | None = None, timing: Timing | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        concurrency: int = 4,
+        limits: Limits | None = None,
+        timing: Timing | None = None,
+        processes: bool = False,
+        max_tasks_per_child: int | None = None,
+        max_bytes_per_child: int | None = None,
+    ) -> None:
         """Check the arguments and raise InvalidConfiguration. `run()` opens the connection.
+
+        With `processes`, a child is replaced after `max_tasks_per_child` tasks, or after the task in which its memory
+        has exceeded `max_bytes_per_child`.
 
         `limits` are by default those of the client. `timing` is for tests of reconnecting.
         """
         self._registry = Registry(concurrency, limits, timing)
+        self._registry.set_processes(processes, max_tasks_per_child, max_bytes_per_child)
         self._workers: list[Worker] = []
 
     def handler(self, handler: str, *, version: str = "v1", payload_version: str = "v1") -> Callable[[H], H]:
@@ -151,6 +165,11 @@ def worker_of(runner: WorkerRunner) -> Worker:
     if not workers:
         workers.append(load("orbit.sdk.runner.worker:Worker")(runner._registry))  # noqa: SLF001
     return workers[0]
+
+
+def registry_of(runner: WorkerRunner) -> Registry:
+    """Return a runner's handlers and settings, for the commands whose options change them."""
+    return runner._registry  # noqa: SLF001 - hidden from users only
 
 
 def renew_worker(runner: WorkerRunner) -> None:

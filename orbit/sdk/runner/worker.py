@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.limits import Limits
@@ -18,6 +19,8 @@ from orbit.sdk.runner.counts import RunnerCounts
 from orbit.sdk.runner.health import Vitals
 from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.runner.link import Link
+from orbit.sdk.runner.processes.child import serve
+from orbit.sdk.runner.processes.server import ForkServer
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.forks import separate_children
@@ -47,6 +50,7 @@ class Worker:
         self._drained = False
         self._begun = False
         self._ended = asyncio.Event()
+        self._server: ForkServer | None = None
 
     @property
     def counts(self) -> RunnerCounts:
@@ -84,6 +88,16 @@ class Worker:
         if self._begun:
             await self._ended.wait()
 
+    def fork(self) -> None:
+        """Start the fork server, if handlers need one. `run` does it too. Raises InvalidConfiguration and OSError.
+
+        Call this before the program starts threads, because a lock that one of them holds stays locked in a fork.
+        """
+        registry = self._registry
+        if self._server is None and registry.processes and not all(one.is_async for one in registry.offered.values()):
+            registry.in_use = True
+            self._server = ForkServer(int(registry.concurrency), partial(serve, registry))
+
     async def run(self, client: OrbitClient) -> RunnerCounts:
         registry = self._registry
         if self._begun:
@@ -105,10 +119,11 @@ class Worker:
         async def dial() -> WorkerConnection:
             return await client.dial_worker(registration)
 
+        self.fork()
         self._begun = registry.in_use = True
         self.vitals = Vitals(limits)
-        self.vitals.begun()
-        attempts = self._attempts = Attempts(handlers.values(), registry.concurrency, limits)
+        attempts = self._attempts = Attempts(handlers.values(), registry.concurrency, limits, self._server)
+        self.vitals.begun(attempts.stalled)
         link = Link(
             dial,
             attempts,
@@ -120,7 +135,7 @@ class Worker:
         )
         attempts.use(link)
         separate_children()
-        watch = LagWatch()
+        watch = LagWatch(self.vitals)
         watch.start()
         talking = asyncio.create_task(link.run(), name="orbit-runner-link")
         talking.add_done_callback(lambda _: attempts.changes.notify())
@@ -136,6 +151,7 @@ class Worker:
                 talking.cancel()
                 await asyncio.wait([talking])
             finally:
+                attempts.end_slots()
                 watch.stop()
                 self.vitals.ended("it has ended")
                 self._ended.set()

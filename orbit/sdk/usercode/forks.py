@@ -28,10 +28,18 @@ _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, int] = WeakKeyDictionary()
 
 _forking = threading.local()
 
+_ignoring: set[int] = set()
+"""This process's id, if it is a worker's child, which ignores the signals."""
+
 
 def separate_children() -> None:
     """Until the running event loop is closed, forked children react to signals like any other process."""
     _loops[asyncio.get_running_loop()] = threading.get_ident()
+
+
+def separate_grandchildren() -> None:
+    """Do the same in a worker's child process, which has no event loop."""
+    _ignoring.add(os.getpid())
 
 
 def leave_child(parent: int, error: BaseException | None = None) -> None:
@@ -64,7 +72,7 @@ def _come_back() -> None:
 
 def _before() -> None:
     # Otherwise, a signal could reach the child before it has its own handlers.
-    if _open_loops():
+    if _open_loops() or _ignoring:
         _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
 
 
@@ -75,7 +83,8 @@ def _unblock() -> None:
 
 def _in_child() -> None:
     loops = _open_loops()
-    handled = [number for number in _SIGNALS if callable(signal.getsignal(number))] if loops else []
+    handled = [number for number in _SIGNALS if callable(signal.getsignal(number))] if loops or _ignoring else []
+    _ignoring.clear()
     if loops:
         signal.set_wakeup_fd(-1)
     for number in handled:

@@ -1,0 +1,116 @@
+"""A worker's child process. It runs one handler after the other in its main thread, where signals work."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import logging
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+from orbit import tracing
+from orbit.protocol.limits import Limits
+from orbit.protocol.worker.frames import Capability
+from orbit.runtime.process.native import start_thread
+from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
+from orbit.sdk.runner.invocation import Invocation, context_of
+from orbit.sdk.runner.processes.messages import Done, Job, Reader, frame
+from orbit.sdk.runner.processes.server import INTERRUPT, flush_streams, kill_group
+from orbit.sdk.runner.registry import Registry
+from orbit.sdk.usercode.forks import separate_grandchildren
+
+
+def serve(registry: Registry, jobs: socket.socket, stops: socket.socket, is_due: Callable[[], bool]) -> None:
+    """Read the limits, answer with the process's id, and then run jobs until the worker sends no more."""
+    reader = Reader(jobs)
+    with suppress(EOFError, ConnectionError):
+        child = _Child(registry, reader.next(), stops, is_due)
+        jobs.sendall(frame(os.getpid()))
+        while (job := reader.next()) is not None:
+            jobs.sendall(frame(child.run(job)))
+    _send_last_reports()
+
+
+class _Child:
+    def __init__(self, registry: Registry, limits: Limits, stops: socket.socket, is_due: Callable[[], bool]) -> None:
+        self._registry, self._limits, self._is_due = registry, limits, is_due
+        self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
+        self._interruptible = False
+        self._tasks = 0
+        self._loop: asyncio.AbstractEventLoop | None = None
+        with suppress(Exception):  # the application may have replaced it
+            stdout: Any = sys.stdout
+            stdout.reconfigure(line_buffering=True)  # a crash must not swallow what was printed before
+        faulthandler.unregister(INTERRUPT)
+        signal.signal(INTERRUPT, self._interrupt)
+        # These write from the signal's handler, so also while C code holds the GIL.
+        faulthandler.register(INTERRUPT, stops.fileno(), all_threads=False, chain=True)
+        faulthandler.enable(stops.fileno(), all_threads=False)
+        os.register_at_fork(after_in_child=lambda: faulthandler.enable(2))
+        separate_grandchildren()
+        # The thread inherits the mask, so that each signal goes to the main thread and ends its system call.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        start_thread(lambda: self._listen(Reader(stops)))
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def run(self, job: Job) -> Done:
+        context = context_of(job.task, job.attempt_id, job.deadline, self._cancelled)
+        handler = self._registry.handlers[Capability.of(job.task)]
+        run = Invocation(handler, job.task.payload, context, limits=self._limits, span=tracing.attempt(job.task))
+        try:
+            self._interruptible = True
+            run.inside.run(run.call_sync)
+            if run.rest is not None:
+                self._await_rest(run)
+            self._interruptible = False
+        except BaseException as error:  # noqa: BLE001 - a signal's exception can come between any two lines
+            self._interruptible = False
+            if run.word is None:
+                run.end(run.raised(error))
+        signal.alarm(0)  # it would hit the next task
+        flush_streams()
+        self._tasks += 1
+        assert run.word is not None and run.ended_at is not None  # noqa: PT018
+        return Done(run.word, run.ended_at, self._is_worn())
+
+    def _await_rest(self, run: Invocation) -> None:
+        """A decorator has hidden an async function. All tasks share one loop, because clients are bound to theirs."""
+        self._loop = self._loop or asyncio.new_event_loop()
+        self._loop.run_until_complete(self._loop.create_task(run.await_rest(), context=run.inside))
+
+    def _is_worn(self) -> bool:
+        most_tasks, most_bytes = self._registry.max_tasks_per_child, self._registry.max_bytes_per_child
+        return (most_tasks is not None and self._tasks >= most_tasks) or (
+            most_bytes is not None and _peak_bytes() > most_bytes
+        )
+
+    def _interrupt(self, *_: object) -> None:
+        if self._interruptible and self._is_due():
+            self._interruptible = False
+            raise WorkerInterrupted
+
+    def _listen(self, stops: Reader) -> None:
+        with suppress(EOFError, OSError):
+            while True:
+                self._cancelled.set(stops.next())
+        kill_group(os.getpid())  # the worker is gone, and its fork server may have been killed with it
+
+
+def _peak_bytes() -> int:
+    resource = import_module("resource")  # Windows has none
+    return int(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss) * (1 if sys.platform == "darwin" else 1024)
+
+
+def _send_last_reports() -> None:
+    """Do what Sentry, OpenTelemetry and logging do at exit. The other `atexit` functions are the worker's."""
+    if (sentry := sys.modules.get("sentry_sdk")) is not None:
+        sentry.flush()
+    tracing.flush()
+    logging.shutdown()
+    flush_streams()

@@ -1,0 +1,310 @@
+"""The worker's side of its child processes: it gives them jobs, sets their times, and replaces them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import signal
+import socket
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from orbit.protocol.limits import Limits
+from orbit.runtime import lease_clock
+from orbit.sdk.errors import OrbitError
+from orbit.sdk.runner.handlers import StopReason
+from orbit.sdk.runner.outcome import NOT_CALLED, Broke, Code, Word
+from orbit.sdk.runner.processes.ends import name_of, word_of
+from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
+from orbit.sdk.runner.processes.server import ForkServer, kill_group
+from orbit.sdk.runner.rules import FORCE, why_late
+from orbit.sdk.runner.threads import AGAIN_S
+from orbit.sdk.session.changes import Changes
+
+START_S: Final = 30.0
+"""A child that is not ready after this time is killed. Only a library's hook for forks can keep it so long."""
+
+RETIRE_S: Final = 5.0
+"""How long a child may take to send its last logs and spans."""
+
+_STACKS_BYTES: Final = 1024 * 1024
+
+_log = logging.getLogger(__name__)
+
+
+class ChildCall:
+    """An `AnyCall` in a child process. While its slot's child is being replaced, it waits for the new one."""
+
+    killable = True
+
+    def __init__(self, job: Job, leased_until: float, ended: Callable[[], None]) -> None:
+        self.job = job
+        self.word: Word | None = None
+        self.ended_at: float | None = None
+        self.told: StopReason | None = None
+        self._leased_until = leased_until
+        self._after_stop = (math.inf, math.inf)
+        self._ended = ended
+        self._child: _Child | None = None
+
+    def __str__(self) -> str:
+        task = self.job.task
+        return f"handler {task.handler}@{task.handler_version}: attempt {self.job.attempt_id}"
+
+    def begin(self, child: _Child) -> None:
+        """Give the job to a child."""
+        self._child, child.call, child.used = child, self, True
+        self._set_times()
+        child.send(frame(self.job))
+
+    def stop(self, reason: StopReason) -> None:
+        """Tell the handler to stop, and have it interrupted and killed if it does not."""
+        if self.word is not None:
+            return
+        if self._child is None:
+            self.end(NOT_CALLED)
+            return
+        self.told = reason
+        self._after_stop = _earlier(self._after_stop, lease_clock.now(), reason)
+        self._set_times()
+        self._child.tell(reason)
+
+    def leased_until(self, deadline: float) -> None:
+        """Move the times at which the fork server acts if the worker does not."""
+        self._leased_until = deadline
+        self._set_times()
+
+    def end(self, word: Word, at: float | None = None) -> None:
+        """Store the outcome."""
+        self.word, self.ended_at, self._child = word, at or lease_clock.now(), None
+        self._ended()
+
+    def _set_times(self) -> None:
+        if self._child is not None:
+            reason = why_late(self._leased_until, self.job.deadline)
+            self._child.set_times(*_earlier(self._after_stop, self._leased_until, reason))
+
+
+def _earlier(times: tuple[float, float], told_at: float, reason: StopReason) -> tuple[float, float]:
+    force = FORCE[reason]
+    return min(times[0], told_at + force.interrupt_s), min(times[1], told_at + force.kill_s)
+
+
+class _Child:
+    """The sockets of one child. Errors on them are ignored, because the fork server reports the child's end."""
+
+    def __init__(self, server: ForkServer, slot: int) -> None:
+        """Raises OSError."""
+        self.slot = slot
+        self.pid: int | None = None
+        """None until it is ready."""
+        self.call: ChildCall | None = None
+        self.used = False
+        self.retired = False
+        self._server = server
+        self._loop = asyncio.get_running_loop()
+        self._unsent = False
+        self.set_times(kill_at=lease_clock.now() + START_S)
+        self.jobs, self._stops = server.start_child(slot)
+        self.reader = Reader(self.jobs)
+
+    def send(self, data: bytes | memoryview) -> None:
+        sent = len(data)
+        try:
+            sent = self.jobs.send(data)
+        except BlockingIOError:
+            sent = 0
+        except OSError:
+            pass
+        if sent < len(data):
+            self._loop.add_writer(self.jobs, self.send, memoryview(data)[sent:])
+        elif self._unsent:
+            self._loop.remove_writer(self.jobs)
+        self._unsent = sent < len(data)
+
+    def tell(self, reason: StopReason) -> None:
+        with suppress(OSError):
+            self._stops.send(frame(reason))
+
+    def set_times(self, interrupt_at: float = math.inf, kill_at: float = math.inf) -> None:
+        self._server.times.set(self.slot, interrupt_at, kill_at)
+        if min(interrupt_at, kill_at) < lease_clock.now() + lease_clock.LOOK_S:
+            self._server.look()
+
+    def clear_times(self) -> bool:
+        """Return whether this was in time, so that the fork server has done nothing and will do nothing."""
+        times = self._server.times
+        first = min(times.interrupt[self.slot], times.kill[self.slot])
+        times.set(self.slot)
+        return lease_clock.now() < first
+
+    def retire(self, *, at_most_s: float = RETIRE_S) -> None:
+        self.retired = True
+        self.set_times(kill_at=lease_clock.now() + at_most_s)
+        self.send(frame(None))
+
+    def close(self) -> bytes:
+        """Return what the child's `faulthandler` wrote."""
+        self._loop.remove_reader(self.jobs)
+        self._loop.remove_writer(self.jobs)
+        with self.jobs, self._stops, suppress(OSError):
+            return self._stops.recv(_STACKS_BYTES, socket.MSG_DONTWAIT)
+        return b""
+
+
+class Children:
+    """One child for each slot. Only for the event loop's thread. `fail` is called if the fork server has ended."""
+
+    def __init__(
+        self, server: ForkServer, limits: Limits, changes: Changes, fail: Callable[[BaseException], None]
+    ) -> None:
+        self._server, self._limits, self._changes, self._fail = server, limits, changes, fail
+        self._loop = asyncio.get_running_loop()
+        self._children: dict[int, _Child] = {}
+        self._idle: list[_Child] = []
+        self._waiting: deque[ChildCall] = deque()  # at most one for each of the worker's places
+        self._usable: set[int] = set()
+        """The slots whose newest child became ready."""
+        self._refused: dict[int, asyncio.TimerHandle] = {}
+        """The slots whose newest child did not, with their next try."""
+        self._closing = False
+        self._loop.add_reader(server.link, self._read_exits, Reader(server.link))
+        for slot in range(server.slots):
+            self._start(slot)
+
+    @property
+    def room(self) -> int:
+        """For how many handlers there is a child, or will be one in a moment."""
+        return len(self._usable)
+
+    @property
+    def all_refused(self) -> bool:
+        """Whether no slot can get a child. Safe in any thread."""
+        return len(self._refused) == self._server.slots
+
+    def call(self, job: Job, leased_until: float, ended: Callable[[], None]) -> ChildCall:
+        """Run a job. When its handler has ended, `ended` is called."""
+        call = ChildCall(job, leased_until, ended)
+        self._waiting.append(call)
+        self._dispatch()
+        return call
+
+    async def retire(self, within_s: float) -> None:
+        """Let the children end by themselves, so that they send their last logs and spans. Safe to cancel."""
+        self._closing = True
+        for child in self._children.values():
+            if child.call is None and not child.retired:
+                child.retire()
+        self._idle.clear()
+        await self._changes.until(lambda: not self._children, lease_clock.now() + within_s)
+
+    def close(self) -> None:
+        """Kill the children that are left, and end the fork server."""
+        self._closing = True
+        for again in self._refused.values():
+            again.cancel()
+        self._loop.remove_reader(self._server.link)
+        self._server.close()
+        for child in tuple(self._children.values()):
+            self._ended(Exit(child.slot, -signal.SIGKILL, killed=True))
+
+    def _start(self, slot: int) -> None:
+        if self._closing:
+            return
+        try:
+            child = self._children[slot] = _Child(self._server, slot)
+        except OSError as error:
+            self._refuse(slot, error.strerror or "no socket")
+            return
+        self._loop.add_reader(child.jobs, self._read, child)
+        child.send(frame(self._limits))
+
+    def _refuse(self, slot: int, why: str) -> None:
+        if not self._refused:
+            _log.error(
+                "worker: a child process cannot start (%s), so its place takes no task; trying again. Check the limits"
+                " for processes, files and memory",
+                why,
+            )
+        self._usable.discard(slot)
+        self._refused[slot] = self._loop.call_later(AGAIN_S, self._start, slot)
+
+    def _dispatch(self) -> None:
+        while self._waiting and (self._idle or self._closing or not self._usable):
+            call = self._waiting.popleft()
+            if call.word is not None:  # stopped while it waited
+                continue
+            if self._idle:
+                call.begin(self._idle.pop())  # the one that worked last has its memory in the CPU's caches
+            else:
+                call.end(NOT_CALLED)
+
+    def _read(self, child: _Child) -> None:
+        try:
+            message = child.reader.next()
+        except BlockingIOError:
+            return
+        except EOFError:
+            self._loop.remove_reader(child.jobs)
+            return
+        fit = child.clear_times()
+        if isinstance(message, Done):
+            call, child.call = child.call, None
+            assert call is not None, "a child only answers a job"
+            if isinstance(word := message.word, Broke) and word.code is Code.HANDLER_CANCELLED and word.line:
+                _log.warning("%s was interrupted (%s) at %s", call, call.told or "its lease ended", word.line)
+            fit = fit and call.told is None and not message.worn
+            call.end(word, message.ended_at)
+        else:
+            child.pid = message
+            self._usable.add(child.slot)
+            self._refused.pop(child.slot, None)
+            self._changes.notify()
+        if fit and not self._closing:
+            self._idle.append(child)
+            self._dispatch()
+        else:
+            child.retire()
+
+    def _read_exits(self, reader: Reader) -> None:
+        try:
+            while True:
+                self._ended(reader.next())
+        except BlockingIOError:
+            pass
+        except EOFError:
+            self._loop.remove_reader(self._server.link)
+            self._closing = True
+            for child in tuple(self._children.values()):
+                if child.pid is not None:
+                    kill_group(child.pid)
+                self._ended(Exit(child.slot, -signal.SIGKILL))
+            self._usable.clear()
+            self._fail(OrbitError("the process that starts the worker's children has ended"))
+
+    def _ended(self, end: Exit) -> None:
+        child = self._children.pop(end.slot)
+        if child.call is not None:
+            with suppress(BlockingIOError, EOFError):  # it may have answered just before
+                done = child.reader.next()
+                child.call.end(done.word, done.ended_at)
+        stacks = child.close()
+        if child in self._idle:
+            self._idle.remove(child)
+        if (call := child.call) is not None and call.word is None:
+            word = word_of(end, stacks)
+            how = f"was killed ({call.told or 'its lease ended'})" if end.killed else f"crashed with {word.exception}"
+            _log.error("%s %s at %s", call, how, word.line or "an unknown line")
+            call.end(word)
+        elif child.used and call is None and not child.retired and not end.killed:
+            _log.warning("worker: a child process ended with %s between two tasks", name_of(end))
+        if child.used or self._closing:
+            self._start(end.slot)
+        else:
+            # Not at once, or a library that crashes in each fork would keep the machine busy.
+            self._refuse(end.slot, "the system refuses it" if end.code is None else name_of(end))
+        self._dispatch()
+        self._changes.notify()

@@ -1,0 +1,66 @@
+"""What a fork of the worker must give up: two processes that use one connection read each other's answers."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import socket
+import stat
+import sys
+from contextlib import suppress
+
+
+def disconnect(keep: int) -> None:
+    """Cut this process off from each connection that the application has opened so far, without a word to its peer.
+
+    Libraries then find a connection that was closed, as after a long pause. The pools of Django and SQLAlchemy forget
+    theirs, because they would fail a task first. Only the descriptor `keep` and those of the logs stay.
+    """
+    kept = {_identity(one) for one in (0, 1, 2, keep, *_of_logs())}
+    closed, peer = socket.socketpair()
+    peer.close()
+    with closed:
+        for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208 - only the names are needed
+            if _identity(descriptor) not in kept and descriptor != closed.fileno() and _is_stream(descriptor):
+                # The number stays in use, so that its owner cannot write into a file that is opened later.
+                os.dup2(closed.fileno(), descriptor, inheritable=False)
+    with suppress(Exception):  # Django is not used, or has no settings
+        sys.modules["django.db"].connections.close_all()
+    if (sqlalchemy := sys.modules.get("sqlalchemy.engine")) is not None:
+        gc.unfreeze()
+        for engine in [one for one in gc.get_objects() if issubclass(type(one), sqlalchemy.Engine)]:
+            if engine.dialect.name != "sqlite":  # it has no socket, and its database may be in memory
+                engine.dispose(close=False)
+
+
+def _of_logs() -> list[int]:
+    """Return the sockets of syslog and the like. Nobody answers on them, so processes can share them."""
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    handlers = [handler for logger in loggers for handler in getattr(logger, "handlers", ())]
+    found = [getattr(handler, name, None) for handler in handlers for name in ("socket", "sock")]
+    return [one.fileno() for one in found if isinstance(one, socket.socket)]
+
+
+def _identity(descriptor: int) -> tuple[int, int] | None:
+    """Return what all descriptors of one socket have in common, or None if this is no socket."""
+    with suppress(OSError):
+        if stat.S_ISSOCK((found := os.fstat(descriptor)).st_mode):
+            return found.st_dev, found.st_ino
+    return None
+
+
+def _is_stream(descriptor: int) -> bool:
+    if _identity(descriptor) is None:
+        return False
+    # With a default timeout, Python would make the socket non-blocking, for the worker too.
+    timeout = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(None)
+    try:
+        probe = socket.socket(fileno=descriptor)
+    except OSError:
+        return False
+    finally:
+        socket.setdefaulttimeout(timeout)
+    probe.detach()
+    return probe.type == socket.SOCK_STREAM

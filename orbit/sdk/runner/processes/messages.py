@@ -1,0 +1,102 @@
+"""What a worker, its fork server and its children tell each other. They are one program, so they can use pickle."""
+
+from __future__ import annotations
+
+import math
+import mmap
+import pickle
+import socket
+import struct
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from orbit.protocol.worker.assignment import AssignedTask
+    from orbit.sdk.runner.outcome import Word
+
+_LENGTH: Final = struct.Struct("I")
+_READ_BYTES: Final = 64 * 1024
+
+
+class Job(NamedTuple):
+    """An attempt for a child. `deadline` is the end of its time."""
+
+    task: AssignedTask
+    attempt_id: str
+    deadline: float
+
+
+class Done(NamedTuple):
+    """A child's answer to a job. If it is `worn`, it takes no further one."""
+
+    word: Word
+    ended_at: float
+    worn: bool
+
+
+class Exit(NamedTuple):
+    """The fork server's notice that a slot has no child any more.
+
+    `code` is negative for a signal, and None if the system has refused the fork. `killed` is true if the server did it.
+    """
+
+    slot: int
+    code: int | None
+    killed: bool = False
+
+
+def frame(message: object) -> bytes:
+    """Return the bytes to send."""
+    data = pickle.dumps(message, pickle.HIGHEST_PROTOCOL)
+    return _LENGTH.pack(len(data)) + data
+
+
+class Reader:
+    """Reads messages from a socket, blocking or not."""
+
+    def __init__(self, link: socket.socket) -> None:
+        self._link = link
+        self._read = bytearray()
+
+    def next(self) -> Any:
+        """Return the next message. Raises BlockingIOError if it is not complete yet, and EOFError."""
+        while (end := self._end()) is None:
+            try:
+                data = self._link.recv(_READ_BYTES)
+            except ConnectionError:
+                raise EOFError from None
+            if not data:
+                raise EOFError
+            self._read += data
+        message = pickle.loads(self._read[_LENGTH.size : end])  # noqa: S301 - from a fork of this process
+        del self._read[:end]
+        return message
+
+    def _end(self) -> int | None:
+        if len(self._read) < _LENGTH.size:
+            return None
+        end: int = _LENGTH.size + _LENGTH.unpack_from(self._read)[0]
+        return end if end <= len(self._read) else None
+
+
+class Times:
+    """For each slot, when its child is to be interrupted and killed, on the lease clock. Forks share this memory.
+
+    Only the worker writes. So each task sets and clears its times without a message.
+    """
+
+    def __init__(self, slots: int) -> None:
+        self.interrupt, self.kill = (memoryview(mmap.mmap(-1, 8 * slots)).cast("d") for _ in range(2))
+        for slot in range(slots):
+            self.set(slot)
+
+    def set(self, slot: int, interrupt_at: float = math.inf, kill_at: float = math.inf) -> None:
+        """Set both times, by default to never."""
+        self.interrupt[slot], self.kill[slot] = interrupt_at, kill_at
+
+
+def socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return the worker's end, which never blocks, and the other end, which has no time limit."""
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    theirs.setblocking(True)  # the application may have set a default timeout
+    return ours, theirs

@@ -1,0 +1,216 @@
+"""The fork server: it starts a worker's children, interrupts and kills them on time, and reports how they ended."""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import select
+import signal
+import socket
+import struct
+import sys
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from traceback import print_tb
+from typing import Final, TypeAlias
+
+from orbit.runtime import lease_clock
+from orbit.runtime.process.lifetime import SIGNALS
+from orbit.runtime.process.native import is_patched
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.processes.inherited import disconnect
+from orbit.sdk.runner.processes.messages import Exit, Times, frame, socket_pair
+
+INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
+"""The signal that makes a child raise an exception. Windows has none, and no forks either."""
+
+_REQUEST: Final = struct.Struct("i")
+"""The slot that needs a child, or `_LOOK`."""
+_LOOK: Final = -1
+_PR_SET_CHILD_SUBREAPER: Final = 36
+
+Serve: TypeAlias = Callable[[socket.socket, socket.socket, Callable[[], bool]], None]
+"""A child's program. It gets a socket for jobs, one for stops and stacks, and a test whether it is to be interrupted."""
+
+
+class ForkServer:
+    """The worker's handle of its fork server. `link` has a message `Exit` for each child."""
+
+    def __init__(self, slots: int, serve: Serve) -> None:
+        """Fork the server. Raises InvalidConfiguration and OSError."""
+        if not hasattr(os, "fork") or is_patched("threading"):
+            raise InvalidConfiguration("processes: they need fork(), so they work neither on Windows nor with gevent")
+        self.slots, self.times = slots, Times(slots)
+        self.link, theirs = socket_pair()
+        worker = os.getpid()
+        with theirs:
+            self._pid = _fork(lambda: _Server(theirs, self.times, serve, worker).run())
+
+    def start_child(self, slot: int) -> tuple[socket.socket, socket.socket]:
+        """Ask for a child, and return the worker's ends of its two sockets. Raises OSError."""
+        opened: list[socket.socket] = []
+        try:
+            for _ in range(2):
+                opened += socket_pair()
+            socket.send_fds(self.link, [_REQUEST.pack(slot)], [one.fileno() for one in opened[1::2]])
+        except OSError:
+            for one in opened[::2]:
+                one.close()
+            raise
+        finally:
+            for one in opened[1::2]:
+                one.close()
+        return opened[0], opened[2]
+
+    def look(self) -> None:
+        """Make the server read `times` now. By itself, it does so once a second."""
+        with suppress(OSError):  # it has requests to read anyway, or has ended
+            self.link.send(_REQUEST.pack(_LOOK))
+
+    def close(self) -> None:
+        """End the server and all children, which takes milliseconds."""
+        with suppress(OSError):
+            self.link.shutdown(socket.SHUT_RDWR)  # other forks of the worker may have this socket too
+        self.link.close()
+        with suppress(ChildProcessError):
+            os.waitpid(self._pid, 0)
+
+
+def kill_group(pid: int) -> None:
+    """Kill a child and all that it has started."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def flush_streams() -> None:
+    """Write what `print` has buffered."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):
+            stream.flush()
+
+
+def _fork(main: Callable[[], None]) -> int:
+    """Run `main` in a fork, which never returns to the caller and runs none of its `atexit` functions."""
+    flush_streams()  # or else both would write it
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about threads; the worker's own hold no locks
+        pid = os.fork()
+    if pid:
+        return pid
+    try:
+        main()
+    except BaseException as error:  # noqa: BLE001 - the process ends here
+        print_tb(error.__traceback__)  # the text can contain secrets
+        os._exit(1)
+    os._exit(0)
+
+
+def _ignore(*_: object) -> None:
+    """Unlike SIG_IGN, this is not passed on to the programs that a handler starts."""
+
+
+class _Server:
+    def __init__(self, link: socket.socket, times: Times, serve: Serve, worker: int) -> None:
+        self._link, self._times, self._serve, self._worker = link, times, serve, worker
+        self._slots: dict[int, int] = {}
+        """By process id."""
+        self._interrupted: set[int] = set()
+        self._killed: set[int] = set()
+        self._woken, self._wake = os.pipe()
+
+    def run(self) -> None:
+        self._prepare()
+        waiting = select.poll()
+        for one in (self._link, self._woken):
+            waiting.register(one, select.POLLIN)
+        try:
+            # A fork of the worker can keep the link open after the worker has died.
+            while os.getppid() == self._worker:
+                ready = dict(waiting.poll(1000 * self._enforce()))
+                if self._woken in ready:
+                    os.read(self._woken, 4096)
+                self._reap()
+                if self._link.fileno() in ready:
+                    self._answer()
+        except (EOFError, ConnectionError):
+            pass
+        finally:
+            for pid in self._slots:
+                kill_group(pid)
+            for pid in self._slots:
+                os.waitpid(pid, 0)
+
+    def _prepare(self) -> None:
+        # The worker decides what a signal means, also if a terminal or a supervisor sends it to all its processes.
+        os.setsid()
+        os.set_blocking(self._wake, False)
+        signal.set_wakeup_fd(self._wake, warn_on_full_buffer=False)
+        for number in (*SIGNALS, signal.SIGCHLD):
+            signal.signal(number, _ignore)
+            signal.siginterrupt(number, False)  # noqa: FBT003 - it takes no keyword
+        if sys.platform == "linux":
+            # Adopt what killed children have started. As process 1 of a container, the worker would keep the zombies.
+            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+        disconnect(keep=self._link.fileno())
+        gc.freeze()  # a collection writes to each object, so that each child would get its own copy
+
+    def _enforce(self) -> float:
+        """Interrupt and kill the children whose time has come. Return the seconds until the next look."""
+        now = lease_clock.now()  # before the times are read, so that one which the worker clears in time is not due
+        soonest = now + lease_clock.LOOK_S
+        for pid, slot in self._slots.items():
+            for at, done in ((self._times.interrupt[slot], self._interrupted), (self._times.kill[slot], self._killed)):
+                if at > now:
+                    soonest = min(soonest, at)
+                elif pid not in done:
+                    done.add(pid)
+                    if done is self._killed:
+                        kill_group(pid)
+                    else:
+                        os.kill(pid, INTERRUPT)
+        return soonest - now
+
+    def _reap(self) -> None:
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                pid, status = ended
+                if pid in self._slots:
+                    kill_group(pid)
+                    notice = Exit(self._slots.pop(pid), os.waitstatus_to_exitcode(status), pid in self._killed)
+                    self._interrupted.discard(pid)
+                    self._killed.discard(pid)
+                    self._link.sendall(frame(notice))
+
+    def _answer(self) -> None:
+        request, descriptors, _, _ = socket.recv_fds(self._link, _REQUEST.size, 2)
+        if not request:
+            raise EOFError
+        (slot,) = _REQUEST.unpack(request)
+        if slot == _LOOK:
+            return
+        try:
+            pid = _fork(lambda: self._become_child(slot, descriptors))
+        except OSError:
+            self._link.sendall(frame(Exit(slot, None)))
+        else:
+            self._slots[pid] = slot
+            with suppress(OSError):
+                os.setpgid(pid, pid)  # as the child does, because either can be first
+        finally:
+            for one in descriptors:
+                os.close(one)
+
+    def _become_child(self, slot: int, descriptors: list[int]) -> None:
+        os.setpgid(0, 0)
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        self._link.close()
+        for one in (self._woken, self._wake):
+            os.close(one)
+        jobs, stops = (socket.socket(fileno=one) for one in descriptors)
+        for link in (jobs, stops):
+            link.setblocking(True)
+            link.set_inheritable(False)
+        self._serve(jobs, stops, lambda: self._times.interrupt[slot] <= lease_clock.now())
