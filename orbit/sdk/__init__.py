@@ -182,7 +182,9 @@ else:
             "orbit.sdk.http.credentials": "Credentials",
             "orbit.sdk.http.tasks": "SubmitResult",
             "orbit.sdk.runner.counts": "RunnerCounts",
-            "orbit.sdk.runner.handlers": "Cancelled StopReason TaskContext WorkerCancelled WorkerFailure WorkerInterrupted",
+            "orbit.sdk.runner.handlers": (
+                "Cancelled StopReason TaskContext WorkerCancelled WorkerFailure WorkerInterrupted"
+            ),
             "orbit.sdk.runner.health": "Health",
             "orbit.sdk.runner.service": "WorkerRunner",
             "orbit.sdk.schedules": "Occurrence",

@@ -1,4 +1,4 @@
-"""One run of a handler's function, in whichever thread or process. It catches all exceptions, and stores the outcome."""
+"""One run of a handler's function, in any thread or process. It catches all exceptions, and stores the outcome."""
 
 from __future__ import annotations
 

@@ -363,6 +363,7 @@ class FakeConnection(PeerConnection):
             server_time=self.platform.now,
             capacity=self.capacity,
             drain=self._instance.drained,
+            retry_after=True,
         )
         return replace(welcome, sequence=sequence)
 

@@ -7,7 +7,6 @@ import faulthandler
 import logging
 import os
 import signal
-import socket
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,16 +20,16 @@ from orbit.runtime.process.native import start_thread
 from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
 from orbit.sdk.runner.invocation import Invocation, context_of
 from orbit.sdk.runner.processes.messages import Done, Job, Reader, frame
-from orbit.sdk.runner.processes.server import INTERRUPT, flush_streams, kill_group
+from orbit.sdk.runner.processes.server import INTERRUPT, Links, flush_streams, kill_group
 from orbit.sdk.runner.registry import Registry
 from orbit.sdk.usercode.forks import separate_grandchildren
 
 
-def serve(registry: Registry, jobs: socket.socket, stops: socket.socket, is_due: Callable[[], bool]) -> None:
+def serve(registry: Registry, links: Links, is_due: Callable[[], bool]) -> None:
     """Read the limits, answer with the process's id, and then run jobs until the worker sends no more."""
-    reader = Reader(jobs)
+    jobs, reader = links.jobs, Reader(links.jobs)
     with suppress(EOFError, ConnectionError):
-        child = _Child(registry, reader.next(), stops, is_due)
+        child = _Child(registry, reader.next(), links, is_due)
         jobs.sendall(frame(os.getpid()))
         while (job := reader.next()) is not None:
             jobs.sendall(frame(child.run(job)))
@@ -38,7 +37,7 @@ def serve(registry: Registry, jobs: socket.socket, stops: socket.socket, is_due:
 
 
 class _Child:
-    def __init__(self, registry: Registry, limits: Limits, stops: socket.socket, is_due: Callable[[], bool]) -> None:
+    def __init__(self, registry: Registry, limits: Limits, links: Links, is_due: Callable[[], bool]) -> None:
         self._registry, self._limits, self._is_due = registry, limits, is_due
         self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
         self._interruptible = False
@@ -50,13 +49,14 @@ class _Child:
         faulthandler.unregister(INTERRUPT)
         signal.signal(INTERRUPT, self._interrupt)
         # These write from the signal's handler, so also while C code holds the GIL.
-        faulthandler.register(INTERRUPT, stops.fileno(), all_threads=False, chain=True)
-        faulthandler.enable(stops.fileno(), all_threads=False)
+        faulthandler.register(INTERRUPT, links.stacks, all_threads=False, chain=True)
+        signal.siginterrupt(INTERRUPT, True)  # faulthandler would let the system call go on
+        faulthandler.enable(links.stacks, all_threads=False)
         os.register_at_fork(after_in_child=lambda: faulthandler.enable(2))
         separate_grandchildren()
         # The thread inherits the mask, so that each signal goes to the main thread and ends its system call.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        start_thread(lambda: self._listen(Reader(stops)))
+        start_thread(lambda: self._listen(Reader(links.stops)))
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def run(self, job: Job) -> Done:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import signal
-import socket
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from orbit.protocol.limits import Limits
@@ -108,7 +108,8 @@ class _Child:
         self._loop = asyncio.get_running_loop()
         self._unsent = False
         self.set_times(kill_at=lease_clock.now() + START_S)
-        self.jobs, self._stops = server.start_child(slot)
+        self._links = server.start_child(slot)
+        self.jobs = self._links.jobs
         self.reader = Reader(self.jobs)
 
     def send(self, data: bytes | memoryview) -> None:
@@ -127,7 +128,7 @@ class _Child:
 
     def tell(self, reason: StopReason) -> None:
         with suppress(OSError):
-            self._stops.send(frame(reason))
+            self._links.stops.send(frame(reason))
 
     def set_times(self, interrupt_at: float = math.inf, kill_at: float = math.inf) -> None:
         self._server.times.set(self.slot, interrupt_at, kill_at)
@@ -150,8 +151,8 @@ class _Child:
         """Return what the child's `faulthandler` wrote."""
         self._loop.remove_reader(self.jobs)
         self._loop.remove_writer(self.jobs)
-        with self.jobs, self._stops, suppress(OSError):
-            return self._stops.recv(_STACKS_BYTES, socket.MSG_DONTWAIT)
+        with closing(self._links), suppress(BlockingIOError):
+            return os.read(self._links.stacks, _STACKS_BYTES)
         return b""
 
 
@@ -168,8 +169,9 @@ class Children:
         self._waiting: deque[ChildCall] = deque()  # at most one for each of the worker's places
         self._usable: set[int] = set()
         """The slots whose newest child became ready."""
-        self._refused: dict[int, asyncio.TimerHandle] = {}
-        """The slots whose newest child did not, with their next try."""
+        self._refused: set[int] = set()
+        """The slots whose newest child did not."""
+        self._again: dict[int, asyncio.TimerHandle] = {}
         self._closing = False
         self._loop.add_reader(server.link, self._read_exits, Reader(server.link))
         for slot in range(server.slots):
@@ -204,7 +206,7 @@ class Children:
     def close(self) -> None:
         """Kill the children that are left, and end the fork server."""
         self._closing = True
-        for again in self._refused.values():
+        for again in self._again.values():
             again.cancel()
         self._loop.remove_reader(self._server.link)
         self._server.close()
@@ -229,8 +231,12 @@ class Children:
                 " for processes, files and memory",
                 why,
             )
+        self._refused.add(slot)
+        self._start_later(slot)
+
+    def _start_later(self, slot: int) -> None:
         self._usable.discard(slot)
-        self._refused[slot] = self._loop.call_later(AGAIN_S, self._start, slot)
+        self._again[slot] = self._loop.call_later(AGAIN_S, self._start, slot)
 
     def _dispatch(self) -> None:
         while self._waiting and (self._idle or self._closing or not self._usable):
@@ -261,7 +267,7 @@ class Children:
         else:
             child.pid = message
             self._usable.add(child.slot)
-            self._refused.pop(child.slot, None)
+            self._refused.discard(child.slot)
             self._changes.notify()
         if fit and not self._closing:
             self._idle.append(child)
@@ -299,12 +305,13 @@ class Children:
             how = f"was killed ({call.told or 'its lease ended'})" if end.killed else f"crashed with {word.exception}"
             _log.error("%s %s at %s", call, how, word.line or "an unknown line")
             call.end(word)
-        elif child.used and call is None and not child.retired and not end.killed:
-            _log.warning("worker: a child process ended with %s between two tasks", name_of(end))
+        elif child.pid and call is None and not child.retired and not end.killed:
+            _log.warning("worker: a child process ended with %s while it had no task", name_of(end))
         if child.used or self._closing:
             self._start(end.slot)
+        elif child.pid:
+            self._start_later(end.slot)  # or a library that crashes in each fork would keep the machine busy
         else:
-            # Not at once, or a library that crashes in each fork would keep the machine busy.
             self._refuse(end.slot, "the system refuses it" if end.code is None else name_of(end))
         self._dispatch()
         self._changes.notify()

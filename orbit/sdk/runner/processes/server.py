@@ -12,9 +12,9 @@ import struct
 import sys
 import warnings
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from traceback import print_tb
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit.runtime import lease_clock
 from orbit.runtime.process.lifetime import SIGNALS
@@ -31,8 +31,23 @@ _REQUEST: Final = struct.Struct("i")
 _LOOK: Final = -1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
-Serve: TypeAlias = Callable[[socket.socket, socket.socket, Callable[[], bool]], None]
-"""A child's program. It gets a socket for jobs, one for stops and stacks, and a test whether it is to be interrupted."""
+
+class Links(NamedTuple):
+    """One side's ends of what connects the worker with a child."""
+
+    jobs: socket.socket
+    stops: socket.socket
+    stacks: int
+    """A pipe for `faulthandler`. It writes single characters, and a few hundred writes would fill a socket."""
+
+    def close(self) -> None:
+        self.jobs.close()
+        self.stops.close()
+        os.close(self.stacks)
+
+
+Serve: TypeAlias = Callable[[Links, Callable[[], bool]], None]
+"""A child's program. The function tells it whether its interrupt is due."""
 
 
 class ForkServer:
@@ -48,21 +63,22 @@ class ForkServer:
         with theirs:
             self._pid = _fork(lambda: _Server(theirs, self.times, serve, worker).run())
 
-    def start_child(self, slot: int) -> tuple[socket.socket, socket.socket]:
-        """Ask for a child, and return the worker's ends of its two sockets. Raises OSError."""
-        opened: list[socket.socket] = []
-        try:
-            for _ in range(2):
-                opened += socket_pair()
-            socket.send_fds(self.link, [_REQUEST.pack(slot)], [one.fileno() for one in opened[1::2]])
-        except OSError:
-            for one in opened[::2]:
-                one.close()
-            raise
-        finally:
-            for one in opened[1::2]:
-                one.close()
-        return opened[0], opened[2]
+    def start_child(self, slot: int) -> Links:
+        """Ask for a child. Raises OSError."""
+        with ExitStack() as ours, ExitStack() as theirs:
+            jobs, far_jobs = socket_pair()
+            ours.enter_context(jobs)
+            theirs.enter_context(far_jobs)
+            stops, far_stops = socket_pair()
+            ours.enter_context(stops)
+            theirs.enter_context(far_stops)
+            stacks, far_stacks = os.pipe()
+            for stack, end in ((ours, stacks), (theirs, far_stacks)):
+                stack.callback(os.close, end)
+                os.set_blocking(end, False)
+            socket.send_fds(self.link, [_REQUEST.pack(slot)], [far_jobs.fileno(), far_stops.fileno(), far_stacks])
+            ours.pop_all()
+        return Links(jobs, stops, stacks)
 
     def look(self) -> None:
         """Make the server read `times` now. By itself, it does so once a second."""
@@ -149,7 +165,7 @@ class _Server:
         signal.set_wakeup_fd(self._wake, warn_on_full_buffer=False)
         for number in (*SIGNALS, signal.SIGCHLD):
             signal.signal(number, _ignore)
-            signal.siginterrupt(number, False)  # noqa: FBT003 - it takes no keyword
+            signal.siginterrupt(number, False)
         if sys.platform == "linux":
             # Adopt what killed children have started. As process 1 of a container, the worker would keep the zombies.
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
@@ -184,7 +200,7 @@ class _Server:
                     self._link.sendall(frame(notice))
 
     def _answer(self) -> None:
-        request, descriptors, _, _ = socket.recv_fds(self._link, _REQUEST.size, 2)
+        request, descriptors, _, _ = socket.recv_fds(self._link, _REQUEST.size, len(Links._fields))
         if not request:
             raise EOFError
         (slot,) = _REQUEST.unpack(request)
@@ -209,8 +225,10 @@ class _Server:
         self._link.close()
         for one in (self._woken, self._wake):
             os.close(one)
-        jobs, stops = (socket.socket(fileno=one) for one in descriptors)
-        for link in (jobs, stops):
+        jobs, stops, stacks = descriptors
+        links = Links(socket.socket(fileno=jobs), socket.socket(fileno=stops), stacks)
+        for one in descriptors:
+            os.set_inheritable(one, False)
+        for link in (links.jobs, links.stops):
             link.setblocking(True)
-            link.set_inheritable(False)
-        self._serve(jobs, stops, lambda: self._times.interrupt[slot] <= lease_clock.now())
+        self._serve(links, lambda: self._times.interrupt[slot] <= lease_clock.now())
