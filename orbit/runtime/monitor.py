@@ -94,8 +94,11 @@ def health(problems: Mapping[str, str | None]) -> Page:
     )
 
 
-async def alive() -> Page:
-    """Return the page for `/livez`. It has no checks: that it answers shows that the event loop runs."""
+async def alive(stalled: str | None = None) -> Page:
+    """Return the page for `/livez`. That it answers shows that the event loop runs. `stalled` calls for a restart."""
+    if stalled is not None:
+        body = msgspec.json.encode({"status": "stalled", "reason": stalled}) + b"\n"
+        return Page(HTTPStatus.SERVICE_UNAVAILABLE, "application/json", body)
     return Page(HTTPStatus.OK, "application/json", b'{"status":"ok"}\n')
 
 

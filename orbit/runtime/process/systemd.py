@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 ALIVE: Final = "WATCHDOG=1"
+
+_PER_LIMIT: Final = 10
+"""Messages in the watchdog's time. With the usual two, one that is left out would already end the service."""
 
 
 def notify(state: str, variables: Mapping[str, str] = os.environ) -> None:
@@ -36,15 +39,18 @@ def watchdog_s(variables: Mapping[str, str] = os.environ) -> float | None:
 
 
 @asynccontextmanager
-async def watched(stopping: asyncio.Event, variables: Mapping[str, str] = os.environ) -> AsyncIterator[None]:
+async def watched(
+    stopping: asyncio.Event, variables: Mapping[str, str] = os.environ, *, stalled: Callable[[], object] = lambda: None
+) -> AsyncIterator[None]:
     """Inside this context, tell systemd that the event loop still works, and when `stopping` is set.
 
-    Enter it when the service is ready. If the event loop hangs, systemd gets no message and restarts the service.
+    Enter it when the service is ready. While the event loop hangs, or `stalled()` is true, systemd gets no message. If
+    that lasts, it restarts the service.
     """
     notify(READY, variables)
     tasks = [asyncio.create_task(_say_stopping(stopping, variables), name="systemd-stopping")]
     if (limit_s := watchdog_s(variables)) is not None:
-        tasks.append(asyncio.create_task(_say_alive(limit_s / 2, variables), name="systemd-watchdog"))
+        tasks.append(asyncio.create_task(_say_alive(limit_s / _PER_LIMIT, variables, stalled), name="systemd-watchdog"))
     try:
         yield
     finally:
@@ -58,7 +64,8 @@ async def _say_stopping(stopping: asyncio.Event, variables: Mapping[str, str]) -
     notify(STOPPING, variables)
 
 
-async def _say_alive(every_s: float, variables: Mapping[str, str]) -> None:
+async def _say_alive(every_s: float, variables: Mapping[str, str], stalled: Callable[[], object]) -> None:
     while True:
-        notify(ALIVE, variables)
+        if not stalled():
+            notify(ALIVE, variables)
         await asyncio.sleep(every_s)

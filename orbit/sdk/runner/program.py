@@ -64,7 +64,8 @@ class Program:
     def __init__(self, runner: WorkerRunner, limits: Limits | None) -> None:
         self._runner, self._limits = runner, limits
         self._failed = False
-        self._closing_line: str | None = None
+        self._drained: bool | None = None
+        """None until the closing line is printed."""
 
     def main(self, variables: Mapping[str, str] | None, drain_s: float) -> int:
         """Return the exit code."""
@@ -103,13 +104,13 @@ class Program:
 
     def _close(self) -> int:
         """Print the closing line once. Return the exit code of `main`."""
-        if self._closing_line is None:
-            self._closing_line = self._runner.closing_line
+        if self._drained is None:
+            self._drained = self._runner.drained
             try:
-                write_lines(self._closing_line)
+                write_lines(self._runner.closing_line)
             except OutputFailed as error:
                 # Somebody who closes stdout does not want the line.
                 if not error.closed:
                     _log.error("worker: %s", error)
                     self._failed = True
-        return 1 if self._failed or "worker_drained=false" in self._closing_line else 0
+        return 1 if self._failed or not self._drained else 0

@@ -30,7 +30,8 @@ def worker(concurrency=1, **options):
 
 
 async def result(platform, handler, payload=None):
-    assert await ended(platform, task_id := platform.submit(handler, payload)) == [TaskState.SUCCEEDED]
+    task_id = platform.submit(handler, payload)
+    assert await ended(platform, task_id) == [TaskState.SUCCEEDED]
     return platform.tasks[task_id].result
 
 
@@ -71,7 +72,8 @@ async def test_plain_handlers_share_a_child_and_async_ones_stay_in_the_worker():
         assert await result(platform, "async") == os.getpid() != child
         assert await result(platform, "hidden") == child
         assert await result(platform, "echo", "x" * 490_000) == ["x" * 200_000, 490_000, 1, True]
-        assert await ended(platform, failed := platform.submit("fails")) == [TaskState.FAILED]
+        failed = platform.submit("fails")
+        assert await ended(platform, failed) == [TaskState.FAILED]
         (report,) = platform.tasks[failed].attempts[0].reports
         assert (report.error_code, report.result, report.retry_after_ms) == ("BUSY", "[1]", 30_000)
     assert not is_alive(child)
