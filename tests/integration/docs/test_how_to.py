@@ -1,0 +1,73 @@
+"""The programs of docs/how-to.md, added to the files of the guide for SQLAlchemy, and run in processes of their own."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.checkout import ROOT
+from tests.support.contract.pages import Page
+
+pytestmark = pytest.mark.long
+
+START = """
+import receiver
+from models import DSN, Base, Order, Session, engine
+from receiver.testing import run_tasks_sync
+from shop import app, export, remind
+
+Base.metadata.create_all(engine)
+receiver.metadata.create_all(engine)
+"""
+
+
+@pytest.fixture
+def python(tmp_path, receiver):
+    """Run Python in the reader's folder, and return the lines that it prints."""
+    for block in re.findall(
+        r"^```python\n(# .*?)^```$", Page("sqlalchemy.md", "how-to.md").text, re.DOTALL | re.MULTILINE
+    ):
+        with (tmp_path / block.splitlines()[0].removeprefix("# ")).open("a") as file:
+            file.write(block)
+    dsn = receiver.dsns.admin.render().partition("?")[0]
+    environ = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "ORBIT_RECEIVER_DSN": dsn}
+
+    def run(*arguments):
+        done = subprocess.run(
+            [sys.executable, *arguments], cwd=tmp_path, env=environ, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.splitlines()
+
+    return run
+
+
+def test_the_test_with_fastapi_passes(python):
+    assert "1 passed" in python("-m", "pytest", "test_web.py")[-1]
+
+
+def test_only_an_unpaid_order_is_reminded(python):
+    program = """
+with Session.begin() as session:
+    for key in ("paid", "unpaid"):
+        session.add(Order(key=key))
+        session.execute(remind.statement(key, key=f"remind-{key}"))
+with Session.begin() as session:
+    session.get_one(Order, "paid").state = "PAID"
+run_tasks_sync(app, dsn=DSN)
+"""
+    assert python("-c", START + program) == ["please pay unpaid"]
+
+
+def test_the_steps_of_an_export_cover_each_order_once(python):
+    program = """
+with Session.begin() as session:
+    session.add_all(Order(key=f"{number:03}") for number in range(250))
+    session.execute(export.statement(""))
+run_tasks_sync(app, dsn=DSN)
+"""
+    steps = [line.split()[1:] for line in python("-c", START + program)]
+    assert [len(step) for step in steps] == [100, 100, 50, 0]
+    assert [key for step in steps for key in step] == [f"{number:03}" for number in range(250)]
