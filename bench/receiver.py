@@ -80,7 +80,7 @@ class Receiver:
         with log_path.open("wb") as log:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
-                [sys.executable, "-c", START, self._command],
+                [sys.executable, "-c", START, *self._command.split()],
                 environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self.subscription_id},
                 folder=ROOT,
                 stderr=log,

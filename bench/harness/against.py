@@ -2,7 +2,7 @@
 
 The old code runs in the current environment, with its own servers and processes. It also runs with its own version of
 the benchmark, because benchmarks use modules that are not public. If the benchmark is newer than that commit, it gets
-the current file, which works if that only uses what the commit has.
+the files that it lacks, which works if they only use what the commit has.
 """
 
 from __future__ import annotations
@@ -60,8 +60,10 @@ def against(name: str, commit: str, *, rounds: int, scale: float) -> Iterator[Ru
     try:
         root = run_folder.path / "code"
         _check_out(commit, root)
-        if not (root / (file := f"bench/benchmarks/{name}.py")).exists():
-            shutil.copy(ROOT / file, root / file)
+        for file in ROOT.glob("bench/*/*.py"):
+            if not (copy := root / file.relative_to(ROOT)).exists():
+                copy.parent.mkdir(exist_ok=True)
+                shutil.copy(file, copy)
         with Agent("bench.subject", name, str(scale), environ=os.environ, folder=run_folder.path, root=root) as code:
             yield Against(name, code, commit, rounds=rounds, scale=scale)
     finally:

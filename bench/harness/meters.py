@@ -1,8 +1,9 @@
-"""The cost of work: the CPU time of processes, from the kernel, and the number of SQL statements, from MySQL."""
+"""The cost of work: CPU time and memory of processes, from the kernel, and the number of SQL statements, from MySQL."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.sandbox.mysql.server import admin_cursor
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from orbit.mysql.dsn import DSN
 
@@ -22,23 +23,39 @@ def cpu_seconds(processes: Mapping[str, int | None]) -> dict[str, float]:
 
     A process that this machine cannot see, such as a server in a container, is left out.
     """
+    # Fields 14 to 17 of proc(5): the times of the process and of its ended children.
+    return _sum_of_trees(processes, lambda _, fields: sum(map(int, fields[11:15])) * _TICK_S)
+
+
+def pss_mib(processes: Mapping[str, int | None]) -> dict[str, float]:
+    """The memory of each process with its children, in MiB. A page that several share is divided between them."""
+
+    def own(pid: int, _: list[str]) -> float:
+        try:
+            found = re.search(r"^Pss:\s*(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
+        except (FileNotFoundError, ProcessLookupError):
+            return 0.0  # it has ended meanwhile
+        return int(found[1]) / 1024 if found else 0.0
+
+    return _sum_of_trees(processes, own)
+
+
+def _sum_of_trees(processes: Mapping[str, int | None], own: Callable[[int, list[str]], float]) -> dict[str, float]:
+    """Add up `own` over each process and its descendants. It gets an id, and the fields of `stat` after the name."""
     children: dict[int, list[int]] = {}
-    used: dict[int, float] = {}
+    fields: dict[int, list[str]] = {}
     for folder in Path("/proc").iterdir():
         if folder.name.isdigit():
             try:
                 text = (folder / "stat").read_text()
             except OSError:
                 continue  # it has ended meanwhile
-            # See proc(5). The name, in parentheses, can contain any character. Times of the process and of its ended
-            # children:
-            fields = text.rpartition(")")[2].split()
-            pid, parent = int(folder.name), int(fields[1])
-            children.setdefault(parent, []).append(pid)
-            used[pid] = sum(map(int, fields[11:15])) * _TICK_S
+            pid = int(folder.name)
+            fields[pid] = text.rpartition(")")[2].split()  # the name, in parentheses, can contain any character
+            children.setdefault(int(fields[pid][1]), []).append(pid)
 
     def tree(pid: int) -> float:
-        return used.get(pid, 0.0) + sum(map(tree, children.get(pid, ())))
+        return (own(pid, fields[pid]) if pid in fields else 0.0) + sum(map(tree, children.get(pid, ())))
 
     return {name: tree(pid) for name, pid in processes.items() if pid is not None}
 

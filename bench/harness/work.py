@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 from bench.harness.agent import serve
+from bench.harness.mix import shuffled
+from bench.harness.peer import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -124,3 +126,26 @@ async def run_shop(place: Callable[[str], Awaitable[object]], is_paid: Callable[
         return {"latencies_ms": latencies_ms}
 
     await serve(rush=rush, trickle=trickle)
+
+
+async def run_mix(submit: Callable[[str], object], stored: Callable[[], int], succeeded: Callable[[], int]) -> None:
+    """Run as an application. `submit` takes a kind of the mix, and the others count all results so far. All may block.
+
+    The command `work` submits one task after the other, and waits for their results.
+    """
+    submitted = 0
+
+    async def run_all(tasks: int) -> None:
+        for kind in shuffled(tasks):
+            submit(kind)
+        wait_until(lambda: stored() >= submitted, f"{submitted} results stored")
+
+    async def work(tasks: int) -> dict[str, Any]:
+        nonlocal submitted
+        submitted += tasks
+        took = await timed(run_all(tasks))
+        if (good := succeeded()) != submitted:
+            raise RuntimeError(f"{good} of {submitted} tasks have succeeded")
+        return took
+
+    await serve(work=work)

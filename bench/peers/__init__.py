@@ -1,1 +1,6 @@
 """The servers that Orbit is compared with. Each is started for one run on loopback, with durable writes."""
+
+from typing import Final
+
+REDIS_VARIABLE: Final = "BENCH_REDIS"
+"""Has the server's URL. It is defined here, so that Celery's worker loads no code of Orbit, which would add memory."""

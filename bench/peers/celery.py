@@ -8,9 +8,9 @@ from typing import Final
 
 import celery
 
-from bench.peers.redis import URL_VARIABLE
+from bench.peers import REDIS_VARIABLE
 
-_SERVER: Final = os.environ[URL_VARIABLE]
+_SERVER: Final = os.environ[REDIS_VARIABLE]
 RESULTS: Final = f"{_SERVER}/1"
 """A Redis database that only has results."""
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.harness.peer import Missing, wait_until
 from bench.harness.system import System
+from bench.peers import REDIS_VARIABLE
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.processes.child import end, spawn
 
@@ -18,8 +19,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bench.harness.rounds import Run
-
-URL_VARIABLE: Final = "BENCH_REDIS"
 
 
 @contextmanager
@@ -39,6 +38,6 @@ def running_redis(run: Run, folder: Path) -> Iterator[System]:
         server = spawn([program, *options], folder=folder, stdout=log, stderr=log)
     try:
         wait_until(lambda: "Ready to accept connections" in log_path.read_text(), "redis-server ready", 60)
-        yield System(os.environ | {URL_VARIABLE: f"redis://127.0.0.1:{port}"}, folder, {"redis": server.pid})
+        yield System(os.environ | {REDIS_VARIABLE: f"redis://127.0.0.1:{port}"}, folder, {"redis": server.pid})
     finally:
         end(server)

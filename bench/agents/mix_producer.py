@@ -1,0 +1,35 @@
+"""An application that commits the tasks of the mix to the outbox, each in its own transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any
+
+from sqlalchemy import create_engine, make_url, text
+
+from bench.agents.mix_app import TASKS
+from bench.harness.work import run_mix
+
+STORED = text("SELECT COUNT(*) FROM receiver_task_views")
+SUCCEEDED = text("SELECT COUNT(*) FROM receiver_task_views WHERE state = 'SUCCEEDED'")
+
+
+def main() -> None:
+    """Submit until stdin closes."""
+    url = make_url(os.environ["ORBIT_RECEIVER_DSN"]).set(drivername="mysql+pymysql")
+    with create_engine(url).connect() as connection:
+
+        def submit(kind: str) -> None:
+            with connection.begin():
+                connection.execute(TASKS[kind].statement({}))
+
+        def count(query: Any) -> int:
+            with connection.begin():
+                return int(connection.scalar(query))
+
+        asyncio.run(run_mix(submit, lambda: count(STORED), lambda: count(SUCCEEDED)))
+
+
+if __name__ == "__main__":
+    main()
