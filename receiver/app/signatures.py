@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.protocol.json.decoding import Decoder, unreadable
+from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import register
@@ -22,6 +22,7 @@ from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called
 from orbit.sdk.usercode.results import Unfit, payload_of
+from receiver.handler.guard import Advice
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -84,7 +85,15 @@ def with_result(function: Callable[..., Any], task_function: Callable[..., Any])
 
     @wraps(function)
     def routed(transaction: object, event: Event) -> object:
-        return function(transaction, event, decode(event.result))
+        try:
+            result = decode(event.result)
+        except msgspec.ValidationError as error:
+            hint = (
+                f"the task's result does not fit its type at {path_of(error) or '$'}: give on_success a type that fits"
+            )
+            error.add_note(Advice(hint))
+            raise
+        return function(transaction, event, result)
 
     return routed
 

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import Keep
 
+_AFTER_DEPLOY: Final = "nothing, if a newer release knows this task: the result waits for one of its processes"
+
 _log: Final = get_logger(__name__)
 
 
@@ -134,7 +136,11 @@ class DeliveryHandler:
         if isinstance(error, DatabaseError):
             facts["paused"] = paused
         quiet = self._adds_nothing(decision.outcome) and entry.attempt < budget
-        _report(self._tally, decision.outcome, [entry], quiet=quiet, **facts)
+        # It is no error while a deploy runs. If it stays, the quarantine has it, and `status` and the alerts say so.
+        unknown = isinstance(error, HandlerFailed) and error.unknown_type
+        _report(
+            self._tally, decision.outcome, [entry], level="debug" if quiet else "warning" if unknown else None, **facts
+        )
         self._keep(delivery_id, entry.event, decision.outcome, error)
 
     def _adds_nothing(self, outcome: Outcome) -> bool:
@@ -195,6 +201,8 @@ def _facts(error: Exception) -> dict[str, Any]:
         return facts_of(error)
     if isinstance(error, EventConflict):
         return {"recorded_sha256": error.recorded_sha256, "given_sha256": error.given_sha256}
+    if isinstance(error, HandlerFailed) and error.unknown_type:
+        return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
         return {"reason": str(error), "todo": REPAIR_HANDLER, **({} if error.error is None else details(error.error))}
     if isinstance(error, EventRefused):
@@ -207,12 +215,15 @@ def _about(entry: Entry) -> dict[str, str]:
     return {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
 
 
-def _report(tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, quiet: bool = False, **facts: Any) -> None:
-    """Log one line for each event, and count it. With `quiet`, the line is only for the level DEBUG."""
+def _report(
+    tally: Tally, outcome: Outcome, entries: Sequence[Entry], *, level: str | None = None, **facts: Any
+) -> None:
+    """Log one line for each event, and count it. Without a `level`, the outcome decides about it."""
     tally.count(outcome, len(entries))
-    word, level = str(outcome), "debug" if quiet else "info"
-    if not outcome.acknowledged and not quiet:
-        level = "warning" if outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE} else "error"
+    word = str(outcome)
+    if level is None:
+        passing = outcome in {Outcome.UNCONFIRMED, Outcome.UNAVAILABLE}
+        level = "info" if outcome.acknowledged else "warning" if passing else "error"
     rows = [
         {
             "outcome": word,

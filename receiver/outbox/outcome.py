@@ -24,11 +24,15 @@ class State(StrEnum):
 
 
 class SendResult(NamedTuple):
-    """The next state of a row, with the id of its task, or with the reason why it has none."""
+    """The next state of a row, with the id of its task, or with the reason why it has none.
+
+    `other_payload` says that Orbit's task is from an earlier call of a result function, which gave it another payload.
+    """
 
     state: State
     reason: str | None = None
     task_id: str | None = None
+    other_payload: bool = False
 
 
 DAMAGED: Final = SendResult(State.REFUSED, "somebody has changed the column request, so it cannot be read")
@@ -65,10 +69,12 @@ def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False) -> S
     if not isinstance(result, HTTPError):
         return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
     if result.earlier is not None and (derived or result.earlier.same_payload):
-        return SendResult(State.SUBMITTED, task_id=result.earlier.task_id)
+        return SendResult(
+            State.SUBMITTED, task_id=result.earlier.task_id, other_payload=not result.earlier.same_payload
+        )
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
-        reason += "; discard it, and write it again with a new key"
+        reason += "; discard it. Only if it is other work than that task, write it again with a new key"
     return SendResult(State.REFUSED if for_good else State.WAITING, reason[:REASON_LENGTH])

@@ -205,6 +205,13 @@ class Relay:
         self.submitted += counts[State.SUBMITTED]
         if counts[State.SUBMITTED]:
             _log.info("tasks submitted", count=counts[State.SUBMITTED])
+        if others := [row.key for row, outcome in outcomes.items() if outcome.other_payload]:
+            _log.warning(
+                "replayed tasks had other payloads",
+                keys=" ".join(others),
+                effect="they do not run again, and their results are for the first payloads",
+                todo="if these have AUTO_INCREMENT numbers, check to which rows the results belong",
+            )
         for row, outcome in outcomes.items() if counts[State.REFUSED] else ():
             if outcome.state is State.REFUSED:
                 _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")

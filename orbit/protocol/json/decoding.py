@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -102,6 +103,15 @@ def _with_numbers(value: Any) -> Any:
     if isinstance(value, list):
         return list(map(_with_numbers, value))
     return value if value is None or isinstance(value, str | int) else msgspec.Raw(fraction_text(value))
+
+
+def path_of(error: msgspec.ValidationError) -> str | None:
+    """Return where a value does not fit, such as `$.text`. Unlike the rest of the error's text, this has no data."""
+    # msgspec has no attribute for it. Its message is like "Expected `str`, got `int` - at `$.text`".
+    reason, _, path = str(error).rpartition(" - at `$")
+    at = f"${path.rstrip('`')}" if reason else None
+    missing = re.fullmatch(r"Object missing required field `([^`]+)`", reason or path)  # a name from the type
+    return f"{at or '$'}.{missing[1]}" if missing else at
 
 
 def unreadable(kind: Any) -> str | None:

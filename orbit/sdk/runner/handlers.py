@@ -7,7 +7,6 @@ stopped after a request to cancel. After any other end, the effect is unknown an
 from __future__ import annotations
 
 import inspect
-import re
 import threading
 import time
 from collections.abc import Callable
@@ -19,7 +18,7 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
-from orbit.protocol.json.decoding import Decoder, unreadable
+from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.strict import Value
 from orbit.protocol.session.frame import parse_code
 from orbit.protocol.worker.frames import Capability
@@ -32,7 +31,6 @@ TYPES: Final = (
     "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct, a Pydantic model or"
     " msgspec.Raw"
 )
-_MISSING: Final = re.compile(r"Object missing required field `([^`]+)`")
 
 
 class StopReason(StrEnum):
@@ -199,12 +197,7 @@ class RegisteredHandler:
         try:
             read = self.read(strict.canonical(payload))
         except msgspec.ValidationError as error:
-            # The message is like "Expected `str`, got `int` - at `$.text`". Only the path never contains payload data.
-            reason, _, path = str(error).rpartition(" - at `$")
-            at = f"${path.rstrip('`')}" if reason else None
-            if missing := _MISSING.fullmatch(reason or path):  # the field's name comes from the type
-                at = f"{at or '$'}.{missing[1]}"
-            failure = InvalidPayload(at, str(error))
+            failure = InvalidPayload(path_of(error), str(error))
         else:
             return (read, context) if self.takes_context else (read,)
         raise failure

@@ -54,6 +54,7 @@ async def test_results_of_an_unknown_type_are_kept_and_leave_the_process_ready(v
         await eventually(lambda: shop.sql("SELECT 1 FROM receiver_quarantine"), lambda rows: len(rows) == 3)
         assert (await http.get(f"http://{address}/readyz")).json()["checks"]["handler"] == "ok"
     assert await shop.sql("SELECT 1 FROM receiver_inbox") == []
+    assert {line["level"] for line in process.log if line.get("handler") == "jobs.newer"} == {"warning"}
 
 
 def work(release, variables):

@@ -140,7 +140,7 @@ async def test_orbit_takes_a_key_with_other_options_for_its_task_but_not_with_an
     assert await application.tasks() == sorted(known)
 
 
-async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop, api):
+async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop, api, caplog):
     application.variables["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api, event_types=["task.succeeded"])
 
     async def chained():
@@ -167,6 +167,8 @@ async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, sho
     async with application.receiver(app):
         after = await chained()
     assert after == before
+    warned = " ".join(one.getMessage() for one in caplog.records if one.levelname == "WARNING")
+    assert all(key in warned for key in after), "each had another payload"
     assert len(await application.tasks()) == 15
 
 

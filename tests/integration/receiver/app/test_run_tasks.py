@@ -62,6 +62,17 @@ async def test_a_success_without_a_result_only_fits_a_function_that_allows_none(
     assert await shop.notes() == [("a", None)]
 
 
+async def test_a_result_that_does_not_fit_names_its_field(shop):
+    app = App()
+
+    @app.task("charge")
+    def charge() -> jobs.Charge: ...
+
+    charge.on_success(lambda tx, event, result: None)
+    with pytest.raises(ValueError, match=r"at \$\.cents"):
+        await apply(app, make_event(handler="charge", result={"cnets": 1}), dsn=shop.dsn)
+
+
 async def test_a_statement_that_a_failed_flush_has_kept_from_running_is_no_forgotten_one(shop, receiver, caplog):
     class Base(DeclarativeBase):
         pass
