@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import pymysql
 import pytest
 
+from orbit.runtime.garbage import collect_less_often
 from tests.support.jitter import UnevenSelector
 from tests.support.logs import forget_logging
 from tests.support.timeouts import RecordingLoop
@@ -27,7 +28,7 @@ def pytest_asyncio_loop_factories(config: pytest.Config):
 
 def pytest_collection_finish() -> None:
     # A full garbage collection would otherwise look at thousands of collected tests, and stall the loop meanwhile.
-    gc.freeze()
+    collect_less_often()
 
 
 @pytest.fixture(scope="module", autouse=True)

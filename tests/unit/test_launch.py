@@ -25,19 +25,20 @@ FULL = "error: standard output cannot be written: No space left on device\n"
 CLOSED = "error: standard output is closed\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "redirection", "code", "says"),
     [
         ("receiver --help", ">/dev/full", 1, FULL),
         ("receiver --help", ">&-", 1, CLOSED),
         ("orbit task --help", ">/dev/full", 1, FULL),
-        pytest.param("orbit-admin --version", ">&-", 1, CLOSED, marks=pytest.mark.long),
-        pytest.param("orbit-sandbox --help", ">/dev/full", 1, FULL, marks=pytest.mark.long),
+        ("orbit-admin --version", ">&-", 1, CLOSED),
+        ("orbit-sandbox --help", ">/dev/full", 1, FULL),
         ("orbit task submit a --from -", "<&-", 1, "error: standard input is closed\n"),
         ("orbit task nothing", "2>/dev/full", 2, ""),
-        pytest.param("orbit-admin nothing", "2>&-", 2, "", marks=pytest.mark.long),
-        pytest.param("orbit serve", "<&- >&- 2>&-", 1, "", marks=pytest.mark.long),
-        pytest.param("receiver init", "2>/dev/full", 1, "", marks=pytest.mark.long),
+        ("orbit-admin nothing", "2>&-", 2, ""),
+        ("orbit serve", "<&- >&- 2>&-", 1, ""),
+        ("receiver init", "2>/dev/full", 1, ""),
         ("receiver consume", "<&- 2>&-", 1, ""),
     ],
 )

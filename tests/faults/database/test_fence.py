@@ -171,7 +171,8 @@ async def until_probed(*processes):
 RARER = ("no tables, and a newest dump", "no database", "no account", "only the fence", "a second restart")
 
 
-@pytest.mark.parametrize("found", ["no tables", *(pytest.param(one, marks=pytest.mark.long) for one in RARER)])
+@pytest.mark.long
+@pytest.mark.parametrize("found", ["no tables", *RARER])
 async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
     variables, results, own_mysql, accounts, api, platform_dsn, found
 ):

@@ -89,6 +89,7 @@ async def _stop_writes(settings: Settings) -> None:
     await settings("super_read_only", 1)
 
 
+@pytest.mark.long
 async def test_a_frozen_server_holds_no_call_beyond_its_deadline(bench: LaneBench, control: Control) -> None:
     lane, fresh = bench.lane(), bench.lane()
     await lane.open()

@@ -69,7 +69,8 @@ def to_sentry(app_log, text):
     return json.loads(next(lines).removeprefix("sentry "))[1]
 
 
-@pytest.mark.parametrize("tracebacks", ["0", pytest.param("1", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("tracebacks", ["0", "1"])
 async def test_djangos_handlers_and_sentry_get_a_failed_result(variables, api, app_log, tracebacks):
     await cancelled_task(api)
     variables |= {"APP_LOG": str(app_log), "SITE_HANDLER": f"{APP}:fails", "ORBIT_LOG_TRACEBACKS": tracebacks}

@@ -156,7 +156,8 @@ async def orm(transaction, application):
     session.add(Thing(status="not flushed"))
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("program", [execute_and_fetch, core, orm])
 async def test_generated_tables_and_statements(compare, program, seed):
     await compare(program, f"{program.__name__} {seed}")

@@ -128,6 +128,7 @@ async def store_with(dsn, handler):
         yield Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
 
 
+@pytest.mark.long
 async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(shop):
     good = await shop.results(10)
     (bad,) = await shop.results(1, "foreign key")
@@ -151,10 +152,9 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
     assert await shop.sql("SELECT * FROM items") == [{"counter": 7}]
 
 
+@pytest.mark.long
 @pytest.mark.timeout(480)
-@pytest.mark.parametrize(
-    ("bad", "window"), [(20, 4), pytest.param(300, 1000, marks=pytest.mark.long)], ids=["the window", "the receiver"]
-)
+@pytest.mark.parametrize(("bad", "window"), [(20, 4), (300, 1000)], ids=["the window", "the receiver"])
 async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, window):
     await shop.api.http.put(f"/v1/subscriptions/{shop.subscription_id}/window", json={"window": window})
     failing = await shop.results(bad, "raises")

@@ -84,6 +84,7 @@ async def test_five_permissions_are_enough_for_the_demo(
     assert answer.code == 0, answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("missing", ["events:consume", "events:manage", "tasks:cancel", "tasks:submit"])
 async def test_the_demo_without_one_of_its_permissions_ends_with_1_and_prints_nothing(
     ran: Commands,

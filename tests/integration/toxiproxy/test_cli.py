@@ -108,6 +108,7 @@ def test_the_ok_is_delayed_and_this_is_reported(table: Table) -> None:
     assert has(table, number)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "reason"),
     [

@@ -145,6 +145,7 @@ async def test_a_failed_result_is_found_by_its_key_and_names_it(shop: Shop) -> N
     assert (older["state"], older["failed_delivery_id"]) == ("NEEDS_REVIEW", delivery_id)
 
 
+@pytest.mark.long
 async def test_each_cause_is_one_problem_and_its_command_repairs_it(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "other-1")
     first, second, other = failed

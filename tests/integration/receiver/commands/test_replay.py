@@ -121,6 +121,7 @@ async def test_an_age_can_be_written_as_people_say_it(ran, join):
     assert answer.said[0].endswith("2 h ago")
 
 
+@pytest.mark.long
 async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()

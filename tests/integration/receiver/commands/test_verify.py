@@ -88,6 +88,7 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
     assert refused.said[-1].endswith("run: receiver verify")
 
 
+@pytest.mark.long
 async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is_named(
     ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN, other_dsns: ReceiverDSNs
 ) -> None:

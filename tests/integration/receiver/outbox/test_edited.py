@@ -79,6 +79,7 @@ async def edited(application: Application, receiver):
     return application
 
 
+@pytest.mark.long
 async def test_the_relay_sets_unreadable_rows_aside_and_submits_the_others(edited):
     async def unexpected():
         rows = await edited.sql("SELECT CAST(operation_key AS BINARY), CAST(state AS BINARY) FROM receiver_outbox")

@@ -89,6 +89,7 @@ async def gate(node):
         yield made
 
 
+@pytest.mark.long
 async def test_instances_share_a_backlog_of_small_and_large_tasks(application, platform_dsn):
     small, large = [f"small-{number}" for number in range(600)], ["large-1", "large-2", "large-3"]
     await application.commit(*small, labels={"shop": "北"}, priority=4)

@@ -7,6 +7,8 @@ import pytest
 from tests.support.repairs import machine
 from tests.support.repairs.scene import EARLIER, failing, scene
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def shared():
@@ -51,7 +53,6 @@ def test_a_restore_from_before_a_new_name_doubles_nothing(shop):
     assert_repaired(shop, *first, *second)
 
 
-@pytest.mark.long
 def test_results_that_waited_at_a_new_name_come_back_after_a_restore(shop):
     first, waiting = handled(shop, 2), shop.results(3)
     shop.rename("b")
@@ -60,7 +61,6 @@ def test_results_that_waited_at_a_new_name_come_back_after_a_restore(shop):
     assert_repaired(shop, *first, *waiting, *later)
 
 
-@pytest.mark.long
 def test_a_result_that_was_not_acknowledged_at_a_new_name_is_not_handled_again(shop):
     keys = handled(shop, 3)
     shop.lose_acknowledgements(2)
@@ -74,7 +74,6 @@ def test_a_result_that_was_not_acknowledged_at_a_new_name_is_not_handled_again(s
         assert shop.rows() == dict.fromkeys(keys, 1)
 
 
-@pytest.mark.long
 def test_a_refused_result_follows_the_name(shop):
     failing.update(keys := shop.results(1))
     shop.consume()
@@ -85,7 +84,6 @@ def test_a_refused_result_follows_the_name(shop):
     assert_repaired(shop, *keys)
 
 
-@pytest.mark.long
 def test_the_cut_off_that_an_earlier_release_has_stored_keeps_its_effect(shop):
     keys, waiting = handled(shop, 2), shop.results(1)
     shop.rename("b")
@@ -119,7 +117,6 @@ def test_results_from_before_the_subscription_come_back_too(shop):
     assert_repaired(shop, *keys, *EARLIER)
 
 
-@pytest.mark.long
 def test_a_loss_that_is_older_than_the_retention_is_reported_until_it_is_dismissed(shop):
     handled(shop, 2)
     backup = shop.ours.dump()
@@ -142,7 +139,6 @@ def test_a_loss_that_is_older_than_the_retention_is_reported_until_it_is_dismiss
     assert (shop.problems(), shop.run("verify --platform").exit_code) == ([], 0)
 
 
-@pytest.mark.long
 def test_orbit_remembers_a_bounded_number_of_removed_events(shop):
     shop.results(105)
     shop.orbit.sql("UPDATE deliveries SET state = 'ACKED', acked_at = created_at")
@@ -163,7 +159,6 @@ def test_a_pruned_result_that_a_restored_orbit_delivers_again_is_refused(shop):
     assert "invalid" in shop.problems()[0]
 
 
-@pytest.mark.long
 def test_the_steps_after_a_restore_of_orbit_name_the_tasks_that_get_a_second_end(shop):
     task_id = shop.client.submit("test", 1, key="open").task_id
     backup = shop.orbit.dump()
@@ -183,6 +178,5 @@ def test_the_steps_after_a_restore_of_orbit_name_the_tasks_that_get_a_second_end
     assert shop.run("verify --platform --ignore two_ends").exit_code == 0
 
 
-@pytest.mark.long
 def test_random_sequences():
     machine.run(seed=1, sequences=18)

@@ -79,6 +79,7 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
     assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}] * 4
 
 
+@pytest.mark.long
 async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
     await start(variables)
     await start(variables | HANDLER)
@@ -195,6 +196,7 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
         await lanes.close()
 
 
+@pytest.mark.long
 async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(ran, variables, receiver, api, platform_dsn):
     await receiver.sql(TABLE)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]

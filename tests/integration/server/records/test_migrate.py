@@ -289,6 +289,7 @@ def harm(mysql, dsn, before, statements):
     return found if is_compatible(FIRST_COMPATIBLE, "9999", comment) else [*found, "not declared compatible"]
 
 
+@pytest.mark.long
 def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
     known, statements = revisions(), []
     assert known == [f"{number + 1:04}" for number in range(len(known))], "nodes compare revisions by their numbers"

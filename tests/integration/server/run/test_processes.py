@@ -136,6 +136,7 @@ def test_a_bootstrap_that_fails_leaves_no_file(
     assert not output.exists()
 
 
+@pytest.mark.long
 def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: DSN, tmp_path: Path) -> None:
     output = tmp_path / "a.json"
     environment = {"ORBIT_MYSQL_DSN": fresh_dsn.render()}

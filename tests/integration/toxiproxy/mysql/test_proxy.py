@@ -124,6 +124,7 @@ async def test_everything_passes_in_small_pieces(table: Table, slice_bytes: int)
     assert await table.has(number)
 
 
+@pytest.mark.long
 async def test_a_statement_and_a_row_beyond_16_mib_pass(table: Table) -> None:
     text = "x" * (2**24 + 5)
     async with proxy_for(table) as proxy, table.client(proxy.port) as client, client.cursor() as cursor:

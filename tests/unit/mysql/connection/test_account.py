@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.checkout import ROOT
 
 # What Python 3.13 does if neither the environment nor passwd has the name. Older versions raise KeyError.
@@ -24,6 +26,7 @@ assert "LOGNAME" not in os.environ
 """
 
 
+@pytest.mark.long
 def test_every_command_can_be_imported_by_a_user_without_a_name() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(ROOT)],

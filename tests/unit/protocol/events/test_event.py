@@ -357,6 +357,7 @@ _json = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.dictionaries(st.text(max_size=8).map(lambda name: "x" + name), _json, max_size=4), _json)
 def test_canonical_text_is_a_fixed_point(extra: dict[str, Any], result: Any) -> None:
     event = Event.parse(json.dumps({**extra, **members("task.succeeded", result=[result])}).encode())

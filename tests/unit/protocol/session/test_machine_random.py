@@ -232,10 +232,8 @@ class Conversation(RuleBasedStateMachine):
 SETTINGS = settings(stateful_step_count=60, deadline=None, derandomize=True, database=None)
 
 
-@pytest.mark.parametrize(
-    ("examples", "rare"),
-    [(40, ()), pytest.param(300, ("RefusedRequest", "Ended", "lost with requests open"), marks=pytest.mark.long)],
-)
+@pytest.mark.long
+@pytest.mark.parametrize(("examples", "rare"), [(300, ("RefusedRequest", "Ended", "lost with requests open"))])
 def test_random_conversations(examples: int, rare: tuple[str, ...]) -> None:
     Conversation.reached.clear()
     run_state_machine_as_test(Conversation, settings=settings(SETTINGS, max_examples=examples))

@@ -99,6 +99,7 @@ def test_init_imports_its_work_but_no_consumer_or_page(receiver):
     assert not imported & {"receiver.commands.status", "receiver.consume", "receiver.observe", "orbit.page"}
 
 
+@pytest.mark.long
 def test_an_option_gets_its_variable_from_the_settings_of_django(receiver):
     code, said, _ = receiver("status", DJANGO_SETTINGS_MODULE="site_settings")
     assert code == 2

@@ -44,6 +44,7 @@ def test_each_time_follows_the_one_before(zone: str, expression: str, times: str
     assert [Cron(expression, zone).after(one) for one in expected[:-1]] == expected[1:]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("zone", "day"),
     [

@@ -7,6 +7,7 @@ import random
 from typing import TYPE_CHECKING
 
 import msgspec
+import pytest
 
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.reading import LARGE, PAGE, Reader
@@ -167,6 +168,7 @@ async def test_more_tasks_with_several_events_than_are_counted_at_a_time(receive
 DAMAGE = "UPDATE receiver_task_views SET task_version = task_version + 9, state = 'LOST' WHERE RIGHT(task_id, 1) < '8'"
 
 
+@pytest.mark.long
 async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repairs_everything(receiver: Bench) -> None:
     """Events of one task come in any order, some at the same time, and both commands read again and again."""
     tasks, versions = 60, 6

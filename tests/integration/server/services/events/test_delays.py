@@ -162,6 +162,7 @@ async def test_retries_do_not_keep_a_lost_delivery_waiting(shop):
     assert (await shop.claim(subscription))[0].proof.delivery_id == lost
 
 
+@pytest.mark.long
 async def test_a_claim_examines_no_more_rows_with_10_000_failures_than_with_100(shop):
     async def reads():
         async def work(tx):
@@ -247,6 +248,7 @@ async def test_a_retry_only_counts_as_waiting_from_when_it_is_due(shop):
     assert 0 < depth.pending_s < 3_000
 
 
+@pytest.mark.long
 async def test_a_checkpoint_passes_more_failures_than_it_can_name_and_misses_none(shop):
     subscription = await shop.subscribe()
     mine = f"subscription_id = '{subscription}'"

@@ -143,7 +143,8 @@ async def run(
     return [*(told(one) for one in answers), *given], tables
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(6))
 async def test_a_group_says_and_writes_what_each_command_would_alone(
     platform: Platform, platform_dsn: DSN, seed: int
 ) -> None:

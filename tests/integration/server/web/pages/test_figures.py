@@ -101,6 +101,7 @@ async def test_a_replaced_task_is_no_problem_and_offers_no_choice(node, platform
     assert "Everything works" in await page_of(node, platform_dsn)
 
 
+@pytest.mark.long
 async def test_a_new_review_is_seen_behind_many_replaced_tasks(node, platform_dsn, api, model):
     await add_ended(platform_dsn, model, range(causes.COUNTED + 1), state=REVIEW, ago_s="n")
     await sql(
@@ -121,6 +122,7 @@ async def test_the_overview_has_a_handler_s_outcomes_and_times(node, platform_ds
     assert "day 34 2 2 2 2 s / 4 s 2 s / 2 s" in text
 
 
+@pytest.mark.long
 async def test_of_many_handlers_those_with_failures_are_shown(node, platform_dsn, model):
     await add_ended(platform_dsn, model, range(400), handler="CONCAT('handler', n)")
     await add_up(node.platform.pool, 30)

@@ -6,6 +6,8 @@ import asyncio
 import random
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from orbit.protocol.json.values import new_id
 from orbit.server.web.sessions.consumer import Consumer
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
@@ -23,6 +25,7 @@ CONNECTIONS = 25
 LEASED = "SELECT delivery_id, epoch FROM deliveries WHERE subscription_id = :id AND state = 'LEASED'"
 
 
+@pytest.mark.long
 async def test_what_was_not_sent_does_not_stay_leased(platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch) -> None:
     sent: set[tuple[str, int]] = set()
     push_all = Consumer.push_all
