@@ -14,12 +14,13 @@ from orbit.cli.many import merged, task_of, warn_of_single_attempt
 from orbit.cli.pages import print_list
 from orbit.cli.run import F, Failed, after_option, key_option, limit_option, operation_key, print_answer, run, say
 from orbit.cli.submit import print_submitted, wait_option
-from orbit.cli.task_options import task_members, task_options
+from orbit.cli.task_options import task_members, task_options, warn_of_short_timeout, with_timeout
 from orbit.cli.watch import TASK_FIRST, show_result_option
 from orbit.protocol.http.patterns import in_words
 from orbit.protocol.http.schedules import zone_warning
 from orbit.protocol.json import strict
 from orbit.sdk import CatchUp, DeclareSchedule, ErrorCode, HTTPError, InvalidRequest, OrbitClient, Overlap, Schedule
+from orbit.sdk.submission import send_either
 from orbit.terminal.durations import Duration, milliseconds
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import members, printable, shown
@@ -102,6 +103,7 @@ def update(name: str, *, no_labels: bool, no_concurrency_key: bool, as_json: boo
 
     async def work(client: OrbitClient) -> None:
         old = await client.get_schedule(name)
+        warn_of_short_timeout(task, old.task.task_timeout_ms)
         kept = structs.asdict(old.task) | {
             "retry": structs.asdict(old.task.retry),
             "recovery_safety": old.task.recovery_safety.value,
@@ -218,9 +220,11 @@ async def _declare(
     only: Literal["create", "update"],
 ) -> Schedule:
     try:
-        definition = DeclareSchedule(task=task_of(task), **timing)
-        warn_of_single_attempt([definition.task])
-        declared = await client.declare_schedule(name, definition, only=only)
+        wanted, earlier = with_timeout(task_of(task), task)
+        warn_of_single_attempt([wanted])
+        declared = await send_either(
+            lambda one: client.declare_schedule(name, DeclareSchedule(task=one, **timing), only=only), wanted, earlier
+        )
     except InvalidRequest as error:
         reason = str(error)
     except HTTPError as error:

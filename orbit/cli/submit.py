@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import IO, Any, Final
 
 import click
@@ -12,12 +13,13 @@ from msgspec import UNSET
 
 from orbit.cli.many import submit_lines, task_of, warn_of_single_attempt
 from orbit.cli.run import key_option, operation_key, run, say
-from orbit.cli.task_options import task_members, task_options
+from orbit.cli.task_options import task_members, task_options, warn_of_short_timeout, with_timeout
 from orbit.cli.watch import TASK_FIRST, check, show_result_option
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_time
 from orbit.protocol.json.values import parse_any_time, parse_time
 from orbit.sdk import OrbitClient, OrbitError, Task, TaskState
+from orbit.sdk.submission import TIMEOUT_MS, send_either
 from orbit.terminal.examples import examples
 from orbit.terminal.printer import Printer, json_option
 from orbit.terminal.shell import option
@@ -91,6 +93,7 @@ def submit(
             raise click.UsageError(
                 "with --from, each line has its own payload and operation_key; --wait is not possible"
             )
+        warn_of_short_timeout(members, TIMEOUT_MS)  # a line is a task of the HTTP interface, and has its default
         run(lambda client: submit_lines(client, lines, members, as_json=as_json))
         return
     if "handler" not in members:
@@ -103,7 +106,8 @@ def submit(
     async def work(client: OrbitClient) -> None:
         wanted = task_of({"queue_id": client.credentials.queue_id, **members, "payload": content})
         warn_of_single_attempt([wanted])
-        await print_submitted(client, (await client.submit_task(name, wanted)).task, out, waiting=waiting)
+        accepted = await send_either(partial(client.submit_task, name), *with_timeout(wanted, members))
+        await print_submitted(client, accepted.task, out, waiting=waiting)
 
     if_taken = (
         "for a new task, use another --key. To see the task that has this key, run `orbit task show"

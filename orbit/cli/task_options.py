@@ -11,15 +11,23 @@ import click
 import msgspec
 
 from orbit.cli.documents import given
-from orbit.cli.run import F
+from orbit.cli.run import F, say
 from orbit.protocol.http.tasks import DAY_MS, DELAY_MS_MAX, EXECUTION_MS_MIN, Labels
 from orbit.protocol.json import strict
-from orbit.sdk import RecoverySafety
-from orbit.terminal.durations import Duration, milliseconds
+from orbit.sdk import RecoverySafety, SubmitTask
+from orbit.sdk.submission import default_timeout_ms, earlier_form
+from orbit.terminal.durations import Duration, in_words, milliseconds
 
 
 def _duration(least_ms: int, most_ms: int = DAY_MS) -> Duration:
     return Duration(timedelta(milliseconds=least_ms), timedelta(milliseconds=most_ms))
+
+
+class _Timeout(Duration):
+    """The time of a task, or `none` for the longest."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> timedelta:
+        return self._longest if str(value).strip().lower() == "none" else super().convert(value, param, ctx)
 
 
 _LABEL: Final = (
@@ -42,8 +50,8 @@ _OPTIONS: Final = (
     ("--max-retry-delay", "max_delay_ms", _duration(1), "1m", "The longest wait between two attempts."),
     ("--attempt-timeout", "attempt_timeout_ms", _duration(EXECUTION_MS_MIN), "5m", "Maximum time for each attempt."),
     (
-        *("--timeout", "task_timeout_ms", _duration(EXECUTION_MS_MIN, 30 * DAY_MS), "1h"),
-        "Maximum time for the whole task, from when it may start.",
+        *("--timeout", "task_timeout_ms", _Timeout(timedelta(milliseconds=EXECUTION_MS_MIN), timedelta(days=30)), None),
+        "Maximum time for the whole task, from when it may start: initially 1h or --attempt-timeout. `none` is 30d.",
     ),
     ("--priority", "priority", click.IntRange(0, 9), 0, "Tasks with a higher number start first."),
     ("--concurrency-key", "concurrency_key", str, None, "Only one task with this key runs at a time in the queue."),
@@ -85,6 +93,21 @@ def task_members(options: Mapping[str, Any]) -> dict[str, Any]:
     if retry := {name: members.pop(name) for name in _RETRY if name in members}:
         members["retry"] = retry
     return members
+
+
+def with_timeout(task: SubmitTask, members: Mapping[str, Any]) -> tuple[SubmitTask, SubmitTask | None]:
+    """Return the two tasks for `send_either`. Without --timeout in its `members`, a task has room for one attempt."""
+    if "task_timeout_ms" in members:
+        return task, None
+    task = msgspec.structs.replace(task, task_timeout_ms=default_timeout_ms(task.retry.attempt_timeout_ms))
+    return task, earlier_form(task)
+
+
+def warn_of_short_timeout(members: Mapping[str, Any], timeout_ms: int) -> None:
+    """Say so if --attempt-timeout is cut short by `timeout_ms`, which the tasks have without --timeout."""
+    if "task_timeout_ms" not in members and members.get("retry", {}).get("attempt_timeout_ms", 0) > timeout_ms:
+        timeout = in_words(timedelta(milliseconds=timeout_ms))
+        say(f"warning: the task's own timeout of {timeout} ends an attempt before --attempt-timeout; add --timeout")
 
 
 def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, strict.Value] | None:

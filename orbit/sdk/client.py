@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from orbit import tracing
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
@@ -51,7 +51,7 @@ from orbit.sdk.http.transport import HTTP, Transport, check_operation_key
 from orbit.sdk.http.waiting import TaskWaits, patiently
 from orbit.sdk.schedules import ScheduleMethods
 from orbit.sdk.session.channel import Channel
-from orbit.sdk.submission import seconds, task_of
+from orbit.sdk.submission import earlier_form, seconds, send_either, task_of
 from orbit.sdk.worker.connection import WorkerConnection, WorkerRegistration
 
 _task = partial(path_of, "task")
@@ -155,8 +155,10 @@ class OrbitClient(ScheduleMethods):
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float | timedelta = 3_600,
-        attempt_timeout_s: float | timedelta = 300,
+        timeout_s: float | timedelta | UnsetType | None = UNSET,
+        attempt_timeout_s: float | timedelta | None = 300,
+        retry_delay_s: float | timedelta | None = None,
+        retry_max_delay_s: float | timedelta | None = None,
         delay_s: float | timedelta | None = 0,
         not_before: datetime | None = None,
         patience_s: float | timedelta = 30,
@@ -171,6 +173,10 @@ class OrbitClient(ScheduleMethods):
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
         `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then. Each
         duration is a number of seconds or a timedelta.
+
+        The wait between attempts doubles from `retry_delay_s` (1) to `retry_max_delay_s` (60), less a random part of up
+        to half. `timeout_s` is by default an hour, or more if one attempt needs more. If you give a wait, it also grows
+        to hold all attempts and waits. A time limit of None is the longest that Orbit allows.
 
         If the platform does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
@@ -190,12 +196,16 @@ class OrbitClient(ScheduleMethods):
             concurrency_key=concurrency_key,
             timeout_s=timeout_s,
             attempt_timeout_s=attempt_timeout_s,
+            retry_delay_s=retry_delay_s,
+            retry_max_delay_s=retry_max_delay_s,
             delay_s=delay_s,
             not_before=not_before,
         )
         self._tasks.warn_of_single_attempt(task)
+        earlier = earlier_form(task) if timeout_s is UNSET else None
+        send = partial(send_either, partial(self._tasks.submit, name), task, earlier)
         with tracing.submission(task.queue_id, handler):
-            accepted = await patiently(lambda: self._tasks.submit(name, task), seconds(patience_s, "patience_s"))
+            accepted = await patiently(send, seconds(patience_s, "patience_s"))
         return self._handle(accepted.task.task_id, accepted.created)
 
     def task(self, task_id: str) -> TaskHandle:

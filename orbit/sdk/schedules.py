@@ -10,6 +10,7 @@ from typing import Final, Literal, Self, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from orbit import tracing
 from orbit.protocol.errors import ErrorCode, InvalidValue
@@ -88,8 +89,10 @@ class ScheduleMethods:
         idempotent: bool = False,
         priority: int = 0,
         concurrency_key: str | None = None,
-        timeout_s: float | timedelta = 3_600,
-        attempt_timeout_s: float | timedelta = 300,
+        timeout_s: float | timedelta | UnsetType | None = UNSET,
+        attempt_timeout_s: float | timedelta | None = 300,
+        retry_delay_s: float | timedelta | None = None,
+        retry_max_delay_s: float | timedelta | None = None,
         delay_s: float | timedelta | None = 0,
         patience_s: float | timedelta = 30,
     ) -> Schedule:
@@ -115,6 +118,8 @@ class ScheduleMethods:
             concurrency_key=concurrency_key,
             timeout_s=timeout_s,
             attempt_timeout_s=attempt_timeout_s,
+            retry_delay_s=retry_delay_s,
+            retry_max_delay_s=retry_max_delay_s,
             delay_s=delay_s,
         )
         self._tasks.warn_of_single_attempt(task)

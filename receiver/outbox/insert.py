@@ -3,7 +3,7 @@
 The same task changes nothing. For another one, a NULL makes MySQL refuse the statement. A discarded row has given up
 its key, so the new task replaces it. What counts as the same task depends on who asks:
 
-- For `outbox.task`, it is all of the content.
+- For `outbox.task`, it is all of the content. A default timeout also equals that of `earlier_form`.
 - For an app, it is the name and the payload, because a release may change the options of a definition.
 - With a derived key, it is the name alone; see `keys`.
 """
@@ -41,6 +41,7 @@ def _if_known(same: str) -> str:
 
 
 BY_CONTENT: Final = _if_known(_SAME_CONTENT)
+BY_EITHER_CONTENT: Final = _if_known("receiver_outbox.request_sha256 IN (new.request_sha256, %(earlier_sha256)s)")
 BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
 
 _INSERT: Final = (
@@ -60,7 +61,9 @@ _decode: Final = msgspec.json.Decoder(_Request).decode
 
 def insert_for(row: dict[str, Any]) -> str:
     """Return the INSERT whose parameters are the values of `row_of`, or those of `by_payload`."""
-    return _INSERT + (BY_PAYLOAD if "payload_bytes" in row else BY_CONTENT)
+    if "payload_bytes" in row:
+        return _INSERT + BY_PAYLOAD
+    return _INSERT + (BY_EITHER_CONTENT if "earlier_sha256" in row else BY_CONTENT)
 
 
 def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_key
 from orbit.protocol.limits import Limits
 from orbit.sdk.errors import InvalidRequest
-from orbit.sdk.submission import limit_refused, task_of
+from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
 
@@ -50,8 +50,10 @@ class Options(TypedDict, total=False):
     idempotent: bool
     priority: int
     concurrency_key: str | None
-    timeout_s: float | timedelta
-    attempt_timeout_s: float | timedelta
+    timeout_s: float | timedelta | None
+    attempt_timeout_s: float | timedelta | None
+    retry_delay_s: float | timedelta | None
+    retry_max_delay_s: float | timedelta | None
     delay_s: float | timedelta | None
     not_before: datetime | None
 
@@ -82,7 +84,7 @@ def row_of(
         raise InvalidRequest(str(error)) from None
     text = b"{" + text.removeprefix(_opening(_ANY_QUEUE).encode())
     trace = tracing.current()
-    return {
+    row = {
         "operation_key": key,
         "queue_id": queue_id,
         "handler": request.handler,
@@ -93,6 +95,9 @@ def row_of(
         "priority": request.priority,
         "trace": None if trace is None else trace.text,
     }
+    if "timeout_s" not in options and (earlier := earlier_form(request)):
+        row["earlier_sha256"] = submission.digest(earlier, document["payload"])
+    return row
 
 
 def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:

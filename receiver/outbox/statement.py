@@ -21,7 +21,7 @@ from receiver.handler.guard import NotAllowed
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.schema import receiver_outbox
 from receiver.outbox.activity import note_write
-from receiver.outbox.insert import BY_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
+from receiver.outbox.insert import BY_CONTENT, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
 from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
 
@@ -67,6 +67,7 @@ def _named(text: str) -> str:
 
 
 _BY_CONTENT: Final = TextClause(BY_CONTENT)
+_BY_EITHER_CONTENT: Final = TextClause(_named(BY_EITHER_CONTENT))
 _BY_PAYLOAD: Final = TextClause(_named(BY_PAYLOAD))
 PROGRESS: Final = _Query(_named(query()))
 """Its parameters are `progress.parameters`."""
@@ -123,11 +124,15 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     _NEWEST.set(weakref.ref(request))
     if call is not None:
         call.at_end.append(partial(request.require, call))
-    compared = {name: row.pop(name) for name in PAYLOAD_PARAMETERS if name in row}
+    earlier = row.pop("earlier_sha256", None)
+    if compared := {name: row.pop(name) for name in PAYLOAD_PARAMETERS if name in row}:
+        if_known = _BY_PAYLOAD.bindparams(**compared)
+    else:
+        if_known = _BY_EITHER_CONTENT.bindparams(earlier_sha256=earlier) if earlier else _BY_CONTENT
     insert = _with_priority(row.pop("priority"))
     insert = insert.values(**row, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
     # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
-    insert._post_values_clause = _BY_PAYLOAD.bindparams(**compared) if compared else _BY_CONTENT  # noqa: SLF001
+    insert._post_values_clause = if_known  # noqa: SLF001
     insert.key = row["operation_key"]
     return insert
 

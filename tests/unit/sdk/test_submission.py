@@ -64,6 +64,43 @@ def test_a_duration_is_a_number_or_a_timedelta(sent, value):
     assert {task["task_timeout_ms"], task["retry"]["attempt_timeout_ms"], task["delay_ms"]} == {60_000}
 
 
+@pytest.mark.parametrize(
+    ("options", "waits_ms"),
+    [
+        ({"retry_delay_s": None, "retry_max_delay_s": None}, (1_000, 60_000)),
+        ({"retry_delay_s": 10, "retry_max_delay_s": 5 * MINUTE}, (10_000, 300_000)),
+        ({"retry_delay_s": 2 * MINUTE}, (120_000, 120_000)),
+        ({"retry_max_delay_s": 0.5}, (500, 500)),
+        ({"retry_delay_s": 0}, (1, 60_000)),
+    ],
+)
+def test_the_waits_between_attempts(sent, options, waits_ms):
+    retry = sent(**options)["retry"]
+    assert (retry["initial_delay_ms"], retry["max_delay_ms"]) == waits_ms
+
+
+def test_waits_that_contradict_each_other_are_refused(sent):
+    with pytest.raises(InvalidRequest, match=r"retry_max_delay_s: .*retry_delay_s"):
+        sent(retry_delay_s=2, retry_max_delay_s=1)
+
+
+@pytest.mark.parametrize(
+    ("options", "timeout_s"),
+    [
+        ({"max_attempts": 100}, 3_600),
+        ({"timeout_s": None}, 30 * 86_400),
+        ({"attempt_timeout_s": 7_200}, 7_200),
+        ({"attempt_timeout_s": None}, 86_400),
+        ({"attempt_timeout_s": 7_200, "timeout_s": 3_600}, 3_600),
+        ({"max_attempts": 3, "retry_delay_s": 5}, 3_600),
+        ({"max_attempts": 3, "retry_delay_s": 3_600, "retry_max_delay_s": 5_000}, 3 * 300 + 3_600 + 5_000),
+        ({"max_attempts": 100, "retry_delay_s": 86_400}, 30 * 86_400),
+    ],
+)
+def test_the_time_of_a_task(sent, options, timeout_s):
+    assert sent(**options)["task_timeout_ms"] == timeout_s * 1_000
+
+
 def test_a_priority_can_be_a_member_of_an_enum(sent):
     assert sent(priority=enum.Enum("Priority", {"HIGH": 9}).HIGH)["priority"] == 9
 
@@ -83,6 +120,8 @@ def test_patience_can_be_endless_and_integers_can_be_of_other_classes(sent):
         ("idempotent", ["maybe", [False], print], "True or False"),
         ("timeout_s", ["60", 0, timedelta(days=31), float("nan"), float("inf"), 10**400], "number of seconds"),
         ("attempt_timeout_s", ["60", float("inf"), 1e308], "number of seconds"),
+        ("retry_delay_s", ["60", -1, timedelta(days=2), [1, 5]], "number of seconds"),
+        ("retry_max_delay_s", ["60", float("inf")], "number of seconds"),
         ("delay_s", ["60", -MINUTE, float("inf")], "number of seconds"),
         ("patience_s", ["60", None, float("nan")], "number of seconds"),
         ("max_attempts", ["3", 2.5, True, None], "an int"),
