@@ -59,8 +59,9 @@ def status() -> None:
     is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
     have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
     events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
-    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` are
-    those that no retry has replaced. They are not a problem of the receiver, and counting them needs tasks:read.
+    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` and
+    `tasks_not_started`, which have failed while they waited for a worker, count those that no retry has replaced. They
+    are not a problem of the receiver, and counting them needs tasks:read.
 
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are

@@ -27,7 +27,7 @@ from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
-from receiver.observe.reviews import count_reviews
+from receiver.observe.reviews import read_causes, reviews_in, unstarted_in
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
@@ -63,7 +63,9 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     configure_logging("WARNING")
     found = await collect(settings, http)
     wrong = found["problems"]
+    repeat = None
     if not as_json:
+        repeat = found.pop("tasks_not_started_command", None)
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
             if events := found.get(name):
                 found[name] = ", ".join(f"{number} {what}" for what, number in events.items())
@@ -75,6 +77,10 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
         if number := found.get("tasks_needing_review"):
             least = "at least " if found.get("tasks_needing_review_capped") else ""
             say(f"tasks that need review: {least}{number}; see: orbit task list")
+        if repeat:
+            least = "at least " if found.get("tasks_not_started_capped") else ""
+            number = found["tasks_not_started"]
+            say(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
     if wrong:
         raise SystemExit(FAILURE)
 
@@ -83,11 +89,17 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     """Return what `status` prints."""
     found: dict[str, Any]
     async with OrbitClient(settings.url, settings.credentials) as client:
-        (found, wrong, silent), reviews = await asyncio.gather(survey(settings, http), count_reviews(client, ANSWER_S))
-    if reviews is not None:
+        (found, wrong, silent), causes = await asyncio.gather(survey(settings, http), read_causes(client, ANSWER_S))
+    if causes is not None:
+        reviews, unstarted = reviews_in(causes), unstarted_in(causes)
         found["tasks_needing_review"] = reviews.open
         if reviews.capped:
             found["tasks_needing_review_capped"] = True
+        found["tasks_not_started"] = unstarted.open
+        if unstarted.capped:
+            found["tasks_not_started_capped"] = True
+        if unstarted.open:
+            found["tasks_not_started_command"] = unstarted.command
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]
