@@ -3,6 +3,8 @@
 definition    `App`
 task          one of its tasks
 options       a task's defaults and its schedule
+queues        the names by which a process chooses its tasks
+retries       the exceptions of `retry_on`
 signatures    what a task's functions take and return
 start         what `receiver work` settles with Orbit before it starts
 worker        runs the tasks beside a receiver

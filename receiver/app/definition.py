@@ -21,13 +21,15 @@ from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
-from receiver.app.options import TaskOptions
+from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
+from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
 from receiver.handler.router import Router
 from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Sequence
+    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+    from enum import Enum
 
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
@@ -64,11 +66,18 @@ class App(Router, WorkerRunner):
     So an App can be passed wherever a Router or a WorkerRunner is expected. `receiver work` runs both in one process.
     """
 
-    def __init__(self, *, concurrency: int = 4) -> None:
-        """A worker runs at most `concurrency` tasks at a time."""
+    def __init__(self, *, concurrency: int = 4, defaults: TaskDefaults | Mapping[str, Any] | None = None) -> None:
+        """A worker runs at most `concurrency` tasks at a time. Raises InvalidConfiguration.
+
+        `defaults` are options for all tasks. Those of a task's definition replace them.
+        """
         Router.__init__(self)
         WorkerRunner.__init__(self, concurrency=concurrency)
         self.tasks: list[Task[Any, Any, Any]] = []
+        self._defaults = app_defaults(defaults, "defaults")
+        self._queues: tuple[str, ...] | None = None
+        self._queue_of: dict[Capability, str] = {}
+        self._registry.wanted = self._takes
 
     @property
     def concurrency(self) -> int:
@@ -78,6 +87,27 @@ class App(Router, WorkerRunner):
     @concurrency.setter
     def concurrency(self, most: int) -> None:
         self._registry.set_concurrency(most)
+
+    @property
+    def queues(self) -> tuple[str, ...] | None:
+        """The values of `queue_name` whose tasks this process takes, or None for all. Set it before the worker starts.
+
+        It can be set to names, or to a text such as "mail,default", which raises InvalidConfiguration if it has none.
+        """
+        return self._queues
+
+    @queues.setter
+    def queues(self, names: str | Enum | Iterable[str | Enum] | None) -> None:
+        self._queues = None if names is None else names_of(names)
+
+    def taken(self) -> Mapping[Capability, RegisteredHandler]:
+        """Return the `handlers` in this process's `queues`. Raises InvalidConfiguration for a queue without a task."""
+        if self.handlers:
+            check_known(self._queues or (), {self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers})
+        return self._registry.offered
+
+    def _takes(self, capability: Capability) -> bool:
+        return self._queues is None or self._queue_of.get(capability, DEFAULT_QUEUE) in self._queues
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -92,25 +122,35 @@ class App(Router, WorkerRunner):
         """Return a decorator that defines a task. Its function takes `()`, `(payload)` or `(payload, context)`.
 
         The options are the defaults of `submit`. With `cron` or `every_s`, `receiver work` declares a schedule.
+        `retry_on` has the exceptions that mean a certain failure, which may be retried. `queue_name` is for `queues`.
         Raises InvalidConfiguration, InvalidRequest and TypeError, which say what to change.
         """
         if not isinstance(typing.cast("object", name), str):
             raise TypeError('give the task a name that will never change, as in @app.task("shop.charge")')
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            task: Task[Any, Any, Any] = Task(self, name, function, options)
-            if len(self._registry.handlers) == CAPABILITIES_MAX:
-                raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
-            self._registry.add(task.handler)
-            self._expect(name)
-            self.tasks.append(task)
-            return task
+            return self._define(name, function, {**self._task_defaults(), **options})
 
         return typing.cast("_Decorator", define)
 
+    def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
+        """Add a task that has exactly these options."""
+        task: Task[Any, Any, Any] = Task(self, name, function, options)
+        if len(self._registry.handlers) == CAPABILITIES_MAX:
+            raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
+        self._registry.add(task.handler)
+        self._queue_of[task.handler.capability] = task.queue_name
+        self._expect(name)
+        self.tasks.append(task)
+        return task
+
+    def _task_defaults(self) -> TaskDefaults:
+        """Return the options that every definition starts with."""
+        return self._defaults
+
     async def run(self, client: OrbitClient) -> RunnerCounts:
         """Run the tasks, as any WorkerRunner does, but any number of times. Their results need a receiver."""
-        if not self.handlers:
+        if not self.taken():
             raise InvalidConfiguration("the app has no tasks; define them with @app.task, with Django in a tasks.py")
         renew_worker(self)
         return await super().run(client)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -12,15 +13,18 @@ from orbit.protocol.http.convert import convert
 from orbit.protocol.http.schedules import DeclareSchedule
 from orbit.protocol.http.tasks import Name
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
-from orbit.sdk.submission import TIMEOUT_S, seconds, task_of
+from orbit.sdk.submission import task_of
 from orbit.sdk.timing import check_cron, doubt_about_zone, timing_of
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import written
 from orbit.sdk.usercode.standins import plain
+from receiver.app.queues import queue_name_of
+from receiver.app.retries import classes_of
 from receiver.app.signatures import check_payload
 from receiver.outbox.request import Options, check_names, row_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from datetime import timedelta
     from zoneinfo import ZoneInfo
 
@@ -31,10 +35,19 @@ _TIMES: Final = ("cron", "every_s")
 _TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
 _OF_SCHEDULE: Final = (*_TIMING, "payload")
 _STARTS: Final = frozenset({"delay_s", "not_before"})
+_OF_WORKER: Final = ("queue_name", "retry_on")
+_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id"})
 
 
-class TaskOptions(Options, total=False):
-    """The options of `submit` and of `OrbitClient.schedule`. `payload` is the payload of each scheduled task."""
+class TaskDefaults(Options, total=False):
+    """The options of `submit`, and those for the worker, which only a definition can have."""
+
+    queue_name: str | Enum | None
+    retry_on: type[Exception] | Iterable[type[Exception]] | None
+
+
+class TaskOptions(TaskDefaults, total=False):
+    """The options of a task, with those of `OrbitClient.schedule`. `payload` is the payload of each scheduled task."""
 
     cron: str | None
     every_s: float | timedelta | None
@@ -45,27 +58,41 @@ class TaskOptions(Options, total=False):
     payload: object
 
 
+def app_defaults(given: object, where: str) -> TaskDefaults:
+    """Check the defaults for all tasks of an app. Raises InvalidConfiguration, which begins with `where`."""
+    if given is None:
+        return {}
+    if not isinstance(given, Mapping):
+        example = '{"max_attempts": 3}'
+        raise InvalidConfiguration(f"{where}: must be a dict, such as {example}, not {type(given).__name__}")
+    known = TaskOptions.__annotations__.keys() - _NO_DEFAULTS
+    if unknown := given.keys() - known:
+        raise InvalidConfiguration(f"{where}: cannot have {min(map(repr, unknown))}, only {', '.join(sorted(known))}")
+    defaults: Any = dict(given)
+    try:
+        defaults_of("task", defaults)
+        defaults["queue_name"] = queue_name_of(defaults.get("queue_name"))
+        defaults["retry_on"] = classes_of(defaults.get("retry_on"))
+    except (InvalidRequest, InvalidConfiguration) as error:
+        raise InvalidConfiguration(f"{where}: {error}") from None
+    return cast("TaskDefaults", defaults)
+
+
 def defaults_of(name: str, options: TaskOptions) -> Options:
     """Return the options that each submission starts with. Raises what `row_of` raises, so already at the import."""
     check_names(options, TaskOptions.__annotations__)
-    defaults = cast("Options", {key: one for key, one in options.items() if key not in _OF_SCHEDULE})
+    defaults = cast("Options", {key: one for key, one in options.items() if key not in (*_OF_SCHEDULE, *_OF_WORKER)})
     row_of(name, None, "key", defaults)
     return defaults
 
 
 def merged(defaults: Options, given: Options) -> Options:
     """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
+    if fixed := given.keys() & _OF_WORKER:
+        raise TypeError(f"{min(fixed)} is for the worker, so it belongs in @app.task, and not in a submission")
     if any(given.get(name) is not None for name in _STARTS):
         defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
-    return _with_room({**defaults, **given})
-
-
-def _with_room(options: Options) -> Options:
-    """Let the default of `timeout_s` grow with `attempt_timeout_s`, which it would otherwise cut short."""
-    attempt_s = options.get("attempt_timeout_s")
-    if "timeout_s" in options or attempt_s is None or seconds(attempt_s, "attempt_timeout_s") <= TIMEOUT_S:
-        return options
-    return {**options, "timeout_s": attempt_s}
+    return {**defaults, **given}
 
 
 def ends_schedule(options: TaskOptions) -> bool:
@@ -90,7 +117,8 @@ def schedule_of(name: str, handler: RegisteredHandler, options: TaskOptions) -> 
         raise InvalidConfiguration(f"task {name}: the name of a schedule has at most 64 characters") from None
     except InvalidRequest as error:
         raise InvalidConfiguration(f"{error}; give the schedule's tasks one with payload=") from None
-    return {"name": name, "handler": name, "payload": None, **_with_room(options)}
+    submitted = {key: one for key, one in options.items() if key not in _OF_WORKER}
+    return {"name": name, "handler": name, "payload": None, **submitted}
 
 
 def _check_timing(name: str, options: TaskOptions) -> None:

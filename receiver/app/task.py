@@ -7,8 +7,11 @@ from functools import cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from orbit.runtime.extras import load
+from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
+from receiver.app.queues import queue_name_of
+from receiver.app.retries import classes_of, retrying
 from receiver.app.signatures import check_payload, handler_of, result_decoder, with_result
 from receiver.handler.router import STATES
 from receiver.outbox.insert import by_payload
@@ -51,7 +54,14 @@ class Task(Generic[T, R, F]):
         update_wrapper(self, function, updated=())  # type: ignore[arg-type]
         self.name = name
         self._app, self._function = app, function
-        self.handler = handler_of(function, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        try:
+            self.queue_name = queue_name_of(options.get("queue_name"))
+            """The name by which a process chooses this task; see `App.queues`."""
+            retry_on = classes_of(options.get("retry_on"))
+        except InvalidConfiguration as error:
+            raise InvalidConfiguration(f"task {name}: {error}") from None
+        handler = handler_of(function, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        self.handler = retrying(handler, retry_on)
         """The function in the form that a worker calls."""
         self._defaults = defaults_of(name, options)
         self.schedule = schedule_of(name, self.handler, options)

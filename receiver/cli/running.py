@@ -84,6 +84,12 @@ def consume() -> None:
 @click.option(
     "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
 )
+@click.option(
+    "--queues",
+    metavar="NAME,...",
+    multiple=True,
+    help="Only run the tasks with these values of queue_name, such as mail,default; by default all.",
+)
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
 @drain_option
 @serving_options

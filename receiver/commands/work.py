@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import logging
 import os
-import shlex
-import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from orbit.runtime.extras import MissingExtra
-from orbit.runtime.extras import load as load_extra
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import shutdown_signals
+from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import HARD_STOP_S
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, is_named
@@ -27,6 +23,7 @@ from receiver.app.definition import App
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.errors import log_end
+from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
 from receiver.commands.run import FAILURE, USAGE, fail, read_settings, run, say
 from receiver.commands.serving import page_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
@@ -51,6 +48,7 @@ def work(
     *,
     name: str | None,
     concurrency: int | None,
+    queues: tuple[str, ...],
     reload: bool,
     drain: timedelta,
     http: Address | None,
@@ -59,8 +57,8 @@ def work(
     """Load the App, and run it until a signal arrives."""
     drain_s = drain.total_seconds()
     if reload:
-        _run_with_reload(drain_s)
-        return
+        raise SystemExit(run_with_reload(_stop_s(drain_s)))
+    requests = take_requests()
     unnamed = not (name or os.environ.get(VARIABLE))
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
@@ -72,10 +70,20 @@ def work(
     if not app.handlers:
         fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
     app.concurrency = concurrency or app.concurrency
+    try:
+        app.queues = queues or app.queues
+        app.taken()
+    except InvalidConfiguration as error:
+        fail(str(error), USAGE)
     collect_less_often()
     warn_of_exposure(settings.dsn)
-    if not run(_work(app, settings, drain_s, http, page_of(page))):
+    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests)):
         fail("stopped before the drain was complete", FAILURE)
+
+
+def _stop_s(drain_s: float) -> float:
+    """Return how long the process may take to stop."""
+    return max(DRAIN_S, drain_s + HARD_STOP_S)
 
 
 def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
@@ -97,7 +105,13 @@ def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
 
 
 async def _work(
-    app: App, settings: ConsumeSettings, drain_s: float, http: Address | None, page: ServePage | None
+    app: App,
+    settings: ConsumeSettings,
+    drain_s: float,
+    http: Address | None,
+    page: ServePage | None,
+    *,
+    requests: int | None,
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely."""
     began = False
@@ -115,11 +129,12 @@ async def _work(
             return
         began = True
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
-        _log.info("working", tasks=len(app.handlers), concurrency=app.concurrency)
+        _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency)
         async with working(app, settings, shutdown, drain_s), systemd.watched(shutdown.drain):
             yield
 
-    with shutdown_signals(max(DRAIN_S, drain_s + HARD_STOP_S), _late) as shutdown:
+    with shutdown_signals(_stop_s(drain_s), _late) as shutdown:
+        drain_on_request(requests, shutdown, _stop_s(drain_s))
         try:
             if await shutdown.unless(find()):
                 await consume(settings, shutdown, http=http, page=page, while_ready=while_ready)
@@ -138,26 +153,3 @@ def _late(signals: int) -> int:
     """
     _log.warning("stopped before the drain was complete", signals=signals)
     return FAILURE
-
-
-def _run_with_reload(drain_s: float) -> None:
-    """Run this command in a child process, and restart it when a Python file changes.
-
-    Django's own reloader would end the process without a drain.
-    """
-    try:
-        run_process = load_extra("watchfiles:run_process", "reload")
-    except MissingExtra as error:
-        fail(f"--reload {error}", USAGE)
-    os.environ.setdefault(DETAILS_VARIABLE, "1")
-    logging.getLogger("watchfiles").setLevel(logging.ERROR)  # it warns of every ordinary stop
-    with suppress(KeyboardInterrupt):
-        run_process(
-            ".",
-            target=shlex.join([sys.executable, *(one for one in sys.orig_argv[1:] if one != "--reload")]),
-            target_type="command",
-            watch_filter=load_extra("watchfiles:PythonFilter")(),
-            callback=lambda changes: _log.info("reloading", file=min(path for _, path in changes)),
-            sigint_timeout=max(DRAIN_S, drain_s + HARD_STOP_S),
-            ignore_permission_denied=True,
-        )

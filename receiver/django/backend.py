@@ -1,12 +1,14 @@
-"""The backend for `django.tasks`. It writes into the outbox, and one task of the project's App runs all its tasks."""
+"""The backend for `django.tasks`. It writes into the outbox, and the project's App runs its tasks."""
 
 from __future__ import annotations
 
+import hashlib
+import re
+import threading
 from collections.abc import Mapping
-from contextlib import nullcontext
-from datetime import timedelta
+from contextlib import nullcontext, suppress
 from traceback import format_exception
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core import checks
@@ -24,6 +26,8 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app.queues import DEFAULT_QUEUE, queue_name_of
+from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import task_results
 from receiver.django.installed import APP, alias
 from receiver.django.project import app
@@ -32,13 +36,25 @@ from receiver.handler.origin import NotDerivable
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
+if TYPE_CHECKING:
+    from receiver.app.task import Task as AppTask
+
 # Django's tasks have no time limits, so these are the longest that Orbit allows.
-_DEFAULTS: Final = {"timeout_s": timedelta(days=30), "attempt_timeout_s": timedelta(days=1)}
-_OPTIONS: Final = frozenset({*_DEFAULTS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"})
+_DEFAULTS: Final = {"timeout_s": None, "attempt_timeout_s": None}
+_OPTIONS: Final = frozenset(
+    {*_DEFAULTS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"}
+    | {"retry_delay_s", "retry_max_delay_s", "retry_on"}
+)
 _OWN_LABELS: Final = frozenset({"task", "queue_name"})
 _LABEL_LENGTH: Final = 128
 _TRACEBACK_HALF: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
+
+_FITS_VERSION: Final = re.compile(r"[A-Za-z0-9._-]{1,58}")
+_TASKS: Final[dict[str, AppTask[Enqueued, Ended, Any]]] = {}
+"""The app's task for each queue name."""
+_DEFINING: Final = threading.Lock()
+"""Django makes its backends anew in each thread."""
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
@@ -63,6 +79,11 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
         if not isinstance(labels, Mapping) or len(labels.keys() | _OWN_LABELS) > LABELS_MAX:
             most = LABELS_MAX - len(_OWN_LABELS)
             raise InvalidTaskBackend(f"{where}: labels must be a dict of at most {most}, beside task and queue_name")
+        try:
+            self.retry_on = classes_of(self.options.get("retry_on"))
+        except sdk.InvalidConfiguration as error:
+            raise InvalidTaskBackend(f"{where}: {error}") from None
+        self._tasks = {name: _task_of(_queue_for(name)) for name in self.queues}
 
     def check(self, **_: object) -> list[checks.Error]:
         """Let `manage.py check` find what would make every `enqueue` fail."""
@@ -96,7 +117,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
         with nullcontext() if connections[alias()].in_atomic_block else transaction.atomic(using=alias()):
-            _run.submit(call, key=key, **options)
+            # With empty QUEUES, Django allows any name, which no worker could know.
+            self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -106,7 +128,39 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
 
     def _options(self, path: str, queue_name: str) -> Any:
         labels = {"task": path[-_LABEL_LENGTH:], "queue_name": queue_name[:_LABEL_LENGTH]}
-        return {**_DEFAULTS, **self.options, "labels": {**(self.options.get("labels") or {}), **labels}}
+        given = {name: one for name, one in self.options.items() if name != "retry_on"}
+        return {**_DEFAULTS, **given, "labels": {**(self.options.get("labels") or {}), **labels}}
+
+
+def _queue_for(name: object) -> str:
+    """Return the app's queue for one of Django, which also allows names that `--queues` cannot have."""
+    with suppress(sdk.InvalidConfiguration):
+        return queue_name_of(name)
+    return DEFAULT_QUEUE
+
+
+def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
+    """Return the app's task that runs the Django tasks of a queue, and define it at the first call.
+
+    It does not get the app's defaults: those of Django's tasks are the OPTIONS of their backend.
+    """
+    with _DEFINING:
+        if queue_name not in _TASKS:
+            options: Any = {"queue_name": queue_name, "version": _version(queue_name)}
+            _TASKS[queue_name] = app._define(HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
+        return _TASKS[queue_name]
+
+
+def _version(queue_name: str) -> str:
+    """Return the handler version of a queue, by which a worker asks for it. Stored tasks have it, so it never changes.
+
+    Releases up to 0.4.0 have given v1 to the tasks of all queues.
+    """
+    if queue_name == DEFAULT_QUEUE:
+        return "v1"
+    if _FITS_VERSION.fullmatch(queue_name):
+        return f"queue.{queue_name}"
+    return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
 def _key_for(path: str) -> str:
@@ -123,7 +177,6 @@ def _step(priority: int) -> int:
     return 4 + (priority // 25 if priority <= 0 else (priority + 19) // 20)
 
 
-@app.task(HANDLER)
 def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     """Run one attempt of a Django task. An exception in a signal receiver is logged, and does not fail the task."""
     now = timezone.now()
@@ -148,7 +201,8 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
         task_finished.send_robust(type(backend), task_result=finished(result, ended))  # so Django logs the traceback
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, ended) from error
-        raise sdk.WorkerFailure("TASK_RAISED", backend.options.get("idempotent", False), ended) from error
+        again = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
+        raise sdk.WorkerFailure(TASK_RAISED, again, ended) from error
     task_finished.send_robust(type(backend), task_result=finished(result, ended))
     return ended
 
@@ -174,3 +228,6 @@ def _note_error(ended: Ended, error: BaseException) -> None:
     ended.error = error_of(f"{type(error).__module__}.{type(error).__qualname__}", text)
     ended.return_value, ended.finished_at = None, timezone.now()
     ended.exception, ended.line = class_name(error), portable_line(error)
+
+
+_task_of(DEFAULT_QUEUE)

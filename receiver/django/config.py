@@ -17,7 +17,15 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
-from receiver.django.installed import ALIAS_SETTING, APP, alias, django_settings, is_running, is_test_database
+from receiver.django.installed import (
+    ALIAS_SETTING,
+    APP,
+    DEFAULTS_SETTING,
+    alias,
+    django_settings,
+    is_running,
+    is_test_database,
+)
 from receiver.handler.call import VARIABLE, load_handler
 from receiver.settings import DSN_VARIABLE
 
@@ -88,6 +96,7 @@ def from_running_django(
         name: _text(name, int(value) if isinstance(value, bool) else value)
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
+        and name != DEFAULTS_SETTING  # a dict, which the App reads itself
         and not variables.get(name)
         and (value := getattr(settings, name)) is not None
     }

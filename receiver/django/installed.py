@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 APP: Final = "receiver.django"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
+DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
 
 
 def alias() -> str:

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import sync_to_async
+from django.conf import ENVIRONMENT_VARIABLE, settings
 
 from orbit.runtime.extras import load
 from receiver.app.definition import App
+from receiver.app.options import app_defaults
 from receiver.django import outbox
-from receiver.django.installed import receiver_name
+from receiver.django.installed import DEFAULTS_SETTING, receiver_name
 from receiver.outbox.insert import by_payload
 from receiver.outbox.progress import query
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from receiver.app.options import TaskDefaults
     from receiver.outbox.request import Options
 
 
@@ -35,6 +39,12 @@ class DjangoApp(App):
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
         """Read in the thread in which Django's ORM would. After a cancellation, the query ends there."""
         return await sync_to_async(self._read_task)(name, key)
+
+    def _task_defaults(self) -> TaskDefaults:
+        """Read the setting. A module with tasks can also be imported without any settings, as by Sphinx."""
+        if not (settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)):
+            return {}
+        return app_defaults(getattr(settings, DEFAULTS_SETTING, None), DEFAULTS_SETTING)
 
     def _receiver_name(self) -> str:
         return receiver_name()

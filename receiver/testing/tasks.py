@@ -23,6 +23,7 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.outcome import judge
 from orbit.sdk.runner.threads import Threads
+from receiver.app.retries import DeclaredFailure
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
 from receiver.inbox.access import Rows, sql
@@ -131,7 +132,7 @@ async def _run(
             return {"result": result}
         if raise_errors:
             if errors and isinstance(errors[0], Exception):  # any other would end the test run
-                raise errors[0]
+                raise errors[0].error if isinstance(errors[0], DeclaredFailure) else errors[0]
             raise TaskFailed(f"{task.handler} ended with {report.error_code}: {report.result}")
         unknown = report.outcome is Outcome.UNKNOWN
         uncertain = uncertain or unknown

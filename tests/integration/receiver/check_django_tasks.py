@@ -6,6 +6,8 @@ import os
 import pytest
 
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
+from orbit.sdk import OrbitClient, TaskState
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
 SITE = "tests.support.django_tasks"
@@ -39,7 +41,7 @@ def site(dsn):
 
 async def test_the_sites_own_tests_pass(site):
     _, report = await manage("test", f"{SITE}.jobs.checks", variables=site)
-    assert "Ran 25 tests" in report
+    assert "Ran 28 tests" in report
 
 
 async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials):
@@ -59,3 +61,17 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
         "far": ["READY", "submitted"],
     }
     assert "private" not in f"{worker.log}{worker.noise}"
+
+
+async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path, node, credentials):
+    await manage("migrate", "--run-syncdb", variables=site)
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
+    both = f"from {SITE}.jobs.work import echo; echo.enqueue(); echo.using(queue_name='mail').enqueue()"
+    await manage("shell", "-v0", "-c", both, variables=site)
+    async with (
+        SiteProcess("receiver", "work", "--queues", "mail", variables=variables),
+        OrbitClient.from_environment(variables) as client,
+    ):
+        done = await eventually(lambda: client.list_tasks(TaskState.SUCCEEDED), lambda page: page.tasks)
+        waiting = await client.list_tasks(TaskState.WAITING)
+    assert [[one.labels["queue_name"] for one in page.tasks] for page in (done, waiting)] == [["mail"], ["default"]]

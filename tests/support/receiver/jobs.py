@@ -71,6 +71,13 @@ def ended(tx, event):
     tx.execute(_NOTE, {"key": event.key, "said": f"{event.state} {event.error_code} {result} {event.effect_uncertain}"})
 
 
+@app.task("jobs.call", queue_name="slow", retry_on=ConnectionRefusedError, max_attempts=5)
+def call(refusals: int, context: TaskContext):
+    if context.attempt_number <= refusals:
+        raise ConnectionRefusedError("private")
+    return context.attempt_number
+
+
 @app.task("jobs.block")
 async def block(folder: str):
     """Blocks the worker's event loop, as a careless task does."""

@@ -35,6 +35,7 @@ async def test_a_call_replaces_the_options_of_the_definition(shop):
     [
         (lambda: jobs.moody.statement(["raise", "ok"], key="a", idempotent=True, max_attempts=2), ZeroDivisionError),
         (lambda: jobs.moody.statement(["fail"], key="a"), WorkerFailure),
+        (lambda: jobs.call.statement(1, key="a"), ConnectionRefusedError),
         (lambda: jobs.moody.statement(["junk"], key="a"), TaskFailed),
         (lambda: outbox.task("jobs.charge", {"cent": 1}, key="a"), TaskFailed),
         (lambda: outbox.task("jobs.typo", 1, key="a"), TaskFailed),
@@ -45,6 +46,12 @@ async def test_what_goes_wrong_in_a_task_reaches_the_test(shop, make, error):
     with pytest.raises(error):
         await run_tasks(jobs.app, dsn=shop.dsn)
     assert await shop.notes() == []
+
+
+async def test_an_exception_of_retry_on_uses_the_further_attempts(shop):
+    await shop.commit(jobs.call.statement(4, key="a"), jobs.call.statement(5, key="b"))
+    events = await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    assert [(one.state, one.error_code) for one in events] == [("SUCCEEDED", None), ("FAILED", "TASK_RAISED")]
 
 
 async def test_a_task_that_submits_itself_with_a_delay_runs_once_in_each_call(shop):

@@ -24,12 +24,6 @@ from tests.support.receiver.process import ReceiverProcess, message, receiver_va
 APP = "tests.support.receiver.jobs:app"
 
 
-@pytest.fixture
-def variables(tmp_path, node, credentials, receiver, shop):
-    """No subscription exists yet."""
-    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
-
-
 def work(variables, *options):
     return ReceiverProcess("work", APP, *options, variables=variables)
 
@@ -59,6 +53,26 @@ async def test_one_process_runs_a_chain_and_keeps_its_subscription_and_schedules
         schedule = await client.get_schedule("jobs.yearly")
         assert (schedule.handler, schedule.cron, bytes(schedule.task.payload)) == ("jobs.yearly", "0 4 1 1 *", b"7")
         assert len((await client.list_subscriptions()).subscriptions) == 1
+
+
+async def test_with_queues_it_runs_only_their_tasks_but_has_all_results_and_schedules(variables, shop):
+    await shop.commit(jobs.moody.statement(["ok"], key="other", priority=9), jobs.call.statement(0, key="own"))
+    async with (
+        work(variables | {"JOBS_CRON": "0 3 1 1 *"}, "--queues", "slow"),
+        OrbitClient.from_environment(variables) as client,
+    ):
+        await eventually(lambda: shop.sql("SELECT 1 FROM receiver_task_views"))
+        (other,) = (await client.find_tasks("other")).tasks
+        assert (other.state, other.attempt_count) == ("WAITING", 0)
+        await client.cancel_task(other.task_id)
+        assert [key for key, _ in await eventually(shop.notes)] == ["other"]
+        assert [one.name for one in (await client.list_schedules()).schedules] == ["jobs.nightly"]
+
+
+async def test_a_queue_that_no_task_has_is_refused(variables):
+    said = await refused(variables, APP, "--queues", "default, sloow")
+    assert "'sloow'" in said
+    assert "default, slow" in said
 
 
 @asynccontextmanager

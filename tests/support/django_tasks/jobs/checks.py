@@ -11,6 +11,7 @@ from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.test import TransactionTestCase, override_settings
 from django.utils import timezone
+from django.utils.functional import lazystr
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import InvalidRequest, WorkerFailure
@@ -33,6 +34,36 @@ def execute(text, *values, **named):
     with connection.cursor() as cursor:
         cursor.execute(text, named or values)
         return [dict(zip([one[0] for one in cursor.description], row, strict=True)) for row in cursor.fetchall()]
+
+
+class Queues(TransactionTestCase):
+    def test_each_queue_has_its_stored_version_and_its_results(self):
+        versions = {
+            ("default", "default"): "v1",
+            ("default", lazystr("mail")): "queue.mail",
+            ("named", "邮件"): "queue-3d708e8e8b1f924747b5c85cf4c1342a",
+            ("named", "a,b"): "v1",
+            ("any", "unlisted"): "v1",
+        }
+        for (backend, queue_name), version in versions.items():
+            result = work.echo.using(backend=backend, queue_name=queue_name).enqueue(1)
+            (row,) = [one for one in submitted_sync() if one.key == result.id]
+            self.assertEqual(row.request.handler_version, version)
+            self.assertEqual(ran(result).return_value, [[1], {}])
+
+    def test_a_task_that_a_release_has_stored_for_another_queue_still_runs(self):
+        result = work.echo.using(queue_name="mail").enqueue(1)
+        execute("""UPDATE receiver_outbox SET request = REPLACE(request, '"queue.mail"', '"v1"')""")
+        self.assertEqual(submitted_sync()[0].request.handler_version, "v1")
+        self.assertEqual((ran(result).return_value, result.task.queue_name), ([[1], {}], "mail"))
+
+    def test_retry_on_gives_only_its_exceptions_further_attempts(self):
+        again = work.succeed_at.using(backend="declared").enqueue(2)
+        self.assertEqual(submitted_sync()[0].request.retry.initial_delay_ms, 7_000)
+        self.assertEqual((ran(again).status, again.attempts), ("SUCCESSFUL", 2))
+        self.assertEqual(ran(work.fail.using(backend="declared").enqueue("no")).attempts, 1)
+        with self.assertRaisesRegex(InvalidTaskBackend, "retry_on"):
+            Backend("wrong", {"OPTIONS": {"retry_on": "builtins.OSError"}})
 
 
 class Enqueueing(TransactionTestCase):

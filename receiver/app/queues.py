@@ -1,0 +1,48 @@
+"""The names by which a process chooses its tasks. Orbit never sees them: a worker just declares fewer handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from enum import Enum
+from typing import Final
+
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.usercode.standins import plain
+
+DEFAULT_QUEUE: Final = "default"
+
+
+def queue_name_of(given: object) -> str:
+    """Read the option `queue_name`. Raises InvalidConfiguration."""
+    if given is None:
+        return DEFAULT_QUEUE
+    name = _text(given, "queue_name").strip()
+    if not name or "," in name or not name.isprintable():
+        raise InvalidConfiguration(f'queue_name: must be one printable name without a comma, such as "mail": {name!r}')
+    return name
+
+
+def names_of(given: object) -> tuple[str, ...]:
+    """Read the queues of a process: a text with commas, or several such texts. Raises InvalidConfiguration."""
+    given = plain(given)
+    texts = given if isinstance(given, Iterable) and not isinstance(given, str | bytes) else [given]
+    names = dict.fromkeys(name.strip() for text in texts for name in _text(text, "queues").split(","))
+    names.pop("", None)
+    if not names:
+        raise InvalidConfiguration("queues: name at least one, as in mail,default")
+    return tuple(names)
+
+
+def check_known(wanted: Iterable[str], known: Collection[str]) -> None:
+    """Raise InvalidConfiguration for a queue that no task has, because the tasks that were meant would just wait."""
+    for name in wanted:
+        if name not in known:
+            listed = ", ".join(sorted(known))
+            raise InvalidConfiguration(f"queues: no task has the queue_name {name!r}; the app's queues are: {listed}")
+
+
+def _text(given: object, option: str) -> str:
+    text = plain(given.value if isinstance(given, Enum) else given)
+    if not isinstance(text, str):
+        raise InvalidConfiguration(f'{option}: needs a str, such as "mail", not {type(text).__name__}')
+    return text

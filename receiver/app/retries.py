@@ -1,0 +1,114 @@
+"""`retry_on`: the exceptions with which a task has certainly failed, so that another attempt is safe."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from orbit.runtime.exceptions import class_name, is_a, line_of, members, portable_line
+from orbit.runtime.records import emit
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
+from orbit.sdk.usercode.exceptions import details
+from orbit.sdk.usercode.functions import is_awaitable, was_awaited
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+    from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
+
+Classes: TypeAlias = tuple[type[Exception], ...]
+
+TASK_RAISED: Final = "TASK_RAISED"
+
+# The logger of all other exceptions of tasks, so that the same filters and alerts apply.
+_log: Final = logging.getLogger("orbit.sdk.runner.call")
+
+
+class DeclaredFailure(WorkerFailure):
+    """Stands for an `error` of `retry_on`. Its details are the cause by which Orbit counts failed tasks."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(TASK_RAISED, True, {"exception": class_name(error), "line": portable_line(error)})
+        self.error = error
+
+
+def classes_of(given: object) -> Classes:
+    """Read the option: None, a class, or several. Raises InvalidConfiguration."""
+    if given is None:
+        return ()
+    classes: tuple[Any, ...] = (
+        tuple(given) if isinstance(given, Iterable) and not isinstance(given, str | bytes | type) else (given,)
+    )
+    for one in classes:
+        if not (isinstance(one, type) and issubclass(one, Exception)):
+            what = one.__name__ if isinstance(one, type) else f"a value of the type {type(one).__name__}"
+            raise InvalidConfiguration(
+                f"retry_on: needs subclasses of Exception, as in retry_on=(ConnectionRefusedError,), not {what}"
+            )
+        if issubclass(one, WorkerFailure | WorkerCancelled):
+            raise InvalidConfiguration(
+                f"retry_on: {one.__name__} reports an outcome itself; raise WorkerFailure(code, retryable=True)"
+            )
+    return classes
+
+
+def may_retry(error: BaseException, classes: Classes) -> bool:
+    """Whether an exception is of `retry_on`. A group is if all its members are."""
+    return all(is_a(one, *classes) and not is_a(one, WorkerFailure, WorkerCancelled) for one in members(error))
+
+
+def retrying(handler: RegisteredHandler, classes: Classes) -> RegisteredHandler:
+    """Return a handler that raises WorkerFailure for these exceptions. It needs no state of the worker's process."""
+    if not classes:
+        return handler
+
+    def call(payload: object, context: TaskContext) -> object:
+        try:
+            value = handler.function(payload, context) if handler.takes_context else handler.function(payload)
+        except Exception as error:
+            _raise_if_declared(error, classes, handler, context)
+            raise
+        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        return finish(value, context) if _is_pending(value) else value
+
+    async def finish(rest: Awaitable[object] | Any, context: TaskContext) -> object:
+        try:
+            while _is_pending(rest):
+                rest = await rest
+        except Exception as error:
+            _raise_if_declared(error, classes, handler, context)
+            raise
+        return rest
+
+    return dataclasses.replace(handler, function=call, takes_context=True)
+
+
+def _is_pending(value: object) -> bool:
+    return is_awaitable(value) and not was_awaited(value)
+
+
+def _raise_if_declared(error: Exception, classes: Classes, handler: RegisteredHandler, context: TaskContext) -> None:
+    """Raise the failure for an exception of `retry_on`, and log it as the runner logs any other."""
+    own: list[Any] = [one for one in members(error) if is_a(one, WorkerFailure)]
+    others = [one for one in members(error) if not is_a(one, WorkerFailure)]
+    if not others or not all(may_retry(one, classes) for one in others):
+        return
+    trace = details(error).get("traceback")
+    emit(
+        _log,
+        logging.WARNING,
+        "handler %s: attempt %s raised %s at %s",
+        handler,
+        context.attempt_id,
+        class_name(error),
+        line_of(error),
+        error=error,
+        orbit_traceback=trace,
+        exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
+    )
+    if own:  # the runner only retries such a group if each of its failures allows it
+        raise ExceptionGroup("failures", [*own, DeclaredFailure(error)]) from error
+    raise DeclaredFailure(error) from error

@@ -1,0 +1,121 @@
+"""`receiver work --reload`: run the command in a child process, and restart it when a Python file changes.
+
+Django's own reloader would end the child without a drain. The parent does not ask for the drain with a signal either:
+a terminal sends Ctrl-C to both processes, so the child would get two, and stop at once. It closes a pipe instead,
+which also happens if the parent is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.extras import MissingExtra, load
+from orbit.runtime.logs import get_logger
+from orbit.runtime.process.lifetime import SIGNALS, NewSignals, received
+from orbit.runtime.records import DETAILS_VARIABLE
+from orbit.runtime.shutdown import HARD_S
+from receiver.commands.run import FAILURE, USAGE, fail
+
+if TYPE_CHECKING:
+    from orbit.runtime.shutdown import Shutdown
+
+_PIPE_VARIABLE: Final = "_RECEIVER_RELOAD_PIPE"
+
+_log: Final = get_logger(__name__)
+
+
+class _Child:
+    """This command without --reload. It stays in the parent's process group, so that a debugger has the terminal."""
+
+    def __init__(self) -> None:
+        reading, self._writing = os.pipe()
+        self._process = subprocess.Popen(  # noqa: S603 - the user's own command line
+            [sys.executable, *(one for one in sys.orig_argv[1:] if one != "--reload")],
+            env=os.environ | {_PIPE_VARIABLE: str(reading)},
+            pass_fds=[reading],
+        )
+        os.close(reading)
+
+    def drain(self, within_s: float) -> int:
+        """Ask for the drain, and return the exit code. Call it only once."""
+        os.close(self._writing)
+        try:
+            return self._process.wait(within_s + HARD_S)
+        except subprocess.TimeoutExpired:  # it keeps its time itself, unless it hangs in an import
+            self._process.kill()
+            return self._process.wait()
+
+    def halt(self) -> None:
+        """Cut the drain short. That takes two signals, and the child may not have got any."""
+        for which in SIGNALS:
+            self._process.send_signal(which)
+
+
+class _Parent:
+    """The running child, and the signals so far. For watchfiles, it is the event that ends the watching."""
+
+    def __init__(self) -> None:
+        self.child: _Child | None = None
+        self._is_new = NewSignals()
+        self._signalled = False
+        for which in SIGNALS:
+            signal.signal(which, self._note)
+
+    def is_set(self) -> bool:
+        return self._signalled or bool(received())
+
+    def _note(self, number: int, _frame: object) -> None:
+        if self._is_new(number) and self.is_set() and self.child is not None:
+            self.child.halt()
+        self._signalled = True
+
+
+def run_with_reload(stop_s: float) -> int:
+    """Run children until a signal arrives, and return the exit code. Each may take `stop_s` seconds to stop."""
+    try:
+        watch = load("watchfiles:watch", "reload")
+    except MissingExtra as error:
+        fail(f"--reload {error}", USAGE)
+    os.environ.setdefault(DETAILS_VARIABLE, "1")
+    logging.getLogger("watchfiles").setLevel(logging.ERROR)
+    parent = _Parent()
+    changes = watch(
+        ".", watch_filter=load("watchfiles:PythonFilter")(), stop_event=parent, ignore_permission_denied=True
+    )
+    code = 0
+    while not parent.is_set():
+        parent.child = _Child()
+        try:
+            if changed := next(changes, None):
+                _log.info("reloading", file=min(path for _, path in changed))
+        finally:
+            code = parent.child.drain(stop_s)
+    return FAILURE if code < 0 else code
+
+
+def take_requests() -> int | None:
+    """In a child, return its end of the pipe, and hide it from the processes that tasks start. Otherwise None."""
+    if (text := os.environ.pop(_PIPE_VARIABLE, None)) is None:
+        return None
+    os.set_inheritable(int(text), False)
+    return int(text)
+
+
+def drain_on_request(pipe: int | None, shutdown: Shutdown, stop_s: float) -> None:
+    """Begin the drain when the parent closes the pipe. Needs a running event loop."""
+    if pipe is None:
+        return
+    loop = asyncio.get_running_loop()
+
+    def drain() -> None:
+        loop.remove_reader(pipe)
+        shutdown.end_within(stop_s)
+        shutdown.drain.set()
+
+    loop.add_reader(pipe, drain)
