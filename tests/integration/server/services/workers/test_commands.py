@@ -610,7 +610,7 @@ async def test_a_retry_waits_for_the_workers_floor_and_the_report_is_the_same_wi
 
     first = await hand.tell(failure, message_id)
 
-    assert (await shop.events(task_id))[-1]["data"]["delay_ms"] == 90_000
+    assert (await shop.events(task_id))[-1]["delay_ms"] == 90_000
     assert await hand.claim() == []
     for repeated_as in (message_id, new_id()):
         assert (await hand.tell(replace(failure, retry_after_ms=None), repeated_as)).receipt == first.receipt
