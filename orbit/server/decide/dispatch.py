@@ -22,10 +22,10 @@ def room_of(
 ) -> int:
     """Return how many tasks the queue's limits allow to assign.
 
-    `opened` counts the unfinished attempts of the queue, `unstarted` those that were assigned in this window and have
-    not started, and `starts` the starts in this window. Tasks that cannot start in this window are not assigned,
-    because their leases could expire while they wait, and each would lose an attempt. Attempts that were assigned in
-    earlier windows are not counted, because their workers may be dead. The limit itself is checked at each start.
+    `opened` counts the unfinished attempts of the queue, `unstarted` those of them that have not started, and `starts`
+    the starts in this window. Tasks that cannot start in this window are not assigned, because their leases could
+    expire while they wait, and each would lose an attempt. So an attempt from an earlier window keeps its place too,
+    even though its worker may be dead. The limit itself is checked at each start.
     """
     if concurrency_limit is not None:
         room = min(room, concurrency_limit - opened)

@@ -26,10 +26,10 @@ from orbit.protocol.worker.frames import Capability
 from orbit.server.decide.dispatch import AGE_S, PRIORITY_MAX
 from orbit.server.records.attempts import NOW, OPEN
 from orbit.server.records.ledger import NEEDED
-from orbit.server.records.tables import attempts, concurrency_permits, tasks
+from orbit.server.records.tables import attempts, concurrency_permits, queue_starts, tasks
 
 GATE: Final = ""
-"""The key of a permit that serialises claims of a queue with a concurrency limit. No task can have this key."""
+"""The key of a permit that serialises claims of a queue with a limit. No task can have this key."""
 
 _T: Final = tasks.c
 _NAME: Final = "VARCHAR({length}) CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin PATH '$.{name}'"
@@ -162,17 +162,23 @@ ENTER_GATE: Final = compile_statement(
     )
     .on_duplicate_key_update(updated_at=NOW)
 )
+_STARTS: Final = (
+    select(func.coalesce(func.sum(queue_starts.c.starts), literal_column("0")))
+    .where(queue_starts.c.queue_id == bindparam("queue_id"), queue_starts.c.window_start >= bindparam("since"))
+    .scalar_subquery()
+)
 OPEN_IN_QUEUE: Final = compile_statement(
     select(
         func.count(),
-        func.coalesce(
-            func.sum(and_(attempts.c.state == literal_column("'LEASED'"), attempts.c.leased_at >= bindparam("since"))),
-            literal_column("0"),
-        ),
+        func.coalesce(func.sum(attempts.c.state == literal_column("'LEASED'")), literal_column("0")),
+        _STARTS,
     ).where(attempts.c.queue_id == bindparam("queue_id"), OPEN)
 )
-"""Count the queue's unfinished attempts, and those of them that were assigned after a given time and have not
-started."""
+"""Count the queue's unfinished attempts, those of them that have not started, and the starts since a window began.
+
+It is one statement, because an attempt that starts between two would be in neither count. The next window is included,
+because it may have begun while the claim waited for the gate.
+"""
 _UNSTARTED: Final = (
     *_CLAIMED,
     attempts.c.attempt_id,

@@ -1,7 +1,7 @@
 """The step of a transaction that assigns tasks: lock the instances, choose and lock tasks, and create attempts.
 
 It is the same for a claim alone and for claims in a group. Two locks prevent that several claims together exceed a
-limit: that of the instance's row for its capacity, and that of the queue's claim permit for its concurrency limit. Only
+limit: that of the instance's row for its capacity, and that of the queue's claim permit for the queue's limits. Only
 a claim that is alone waits for locks, so limits and concurrency keys need a transaction of their own.
 """
 
@@ -122,19 +122,15 @@ async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:
     if room == 0 or (ledger.concurrency_limit is None and start_limit is None):
         return room
     queue = {"queue_id": ledger.queue_id}
-    if ledger.concurrency_limit is not None:
-        await tx.execute(sql.ENTER_GATE, queue)
-    since, starts = ledger.now, 0
-    if window_ms is not None:
-        since = dispatch.window_start(ledger.now, window_ms)
-        (starts,) = await tx.fetch_one(attempt_sql.STARTS, queue | {"window_start": since}) or (0,)
-    ((opened, unstarted),) = await tx.fetch(sql.OPEN_IN_QUEUE, queue | {"since": since})
+    since = ledger.now if window_ms is None else dispatch.window_start(ledger.now, window_ms)
+    _, counted = await tx.together((sql.ENTER_GATE, queue), (sql.OPEN_IN_QUEUE, queue | {"since": since}))
+    ((opened, unstarted, starts),) = counted.rows
     return dispatch.room_of(
         room,
         concurrency_limit=ledger.concurrency_limit,
         opened=opened,
         start_limit=start_limit,
-        starts=starts,
+        starts=int(starts),
         unstarted=int(unstarted),
     )
 

@@ -492,17 +492,40 @@ async def test_tasks_that_could_not_start_in_this_window_are_not_claimed(shop: W
     assert await hand.claim() == []
 
 
-async def test_leases_of_an_earlier_window_that_never_started_keep_nobody_out(shop: Workshop) -> None:
-    """Their worker is dead, and they have not run out yet."""
+async def test_two_workers_together_get_no_more_than_can_start(shop: Workshop, platform_dsn: DSN) -> None:
+    await limit(shop, start_limit=3, start_window_ms=86_400_000)
+    for _ in range(20):
+        await shop.submit()
+    hands = [await shop.hire(), await shop.hire()]
+    known = await hands[0].look()
+    # Both begin their transactions at the same time, on open connections.
+    pool = Meddling(platform_dsn, asyncio.Barrier(2).wait)
+    node = replace(shop.platform, pool=pool)
+    try:
+        found = await asyncio.gather(*(hand.through(node).ask_in_group(known) for hand in hands))
+    finally:
+        await pool.close()
+
+    claims = [one.assignments for one in found]
+
+    assert sum(map(len, claims)) == 3
+    for hand, assignments in zip(hands, claims, strict=True):
+        for one in assignments:
+            await hand.start(one.attempt)
+
+
+async def test_an_attempt_from_an_earlier_window_keeps_its_place_until_it_ends(shop: Workshop) -> None:
     await limit(shop, start_limit=2, start_window_ms=86_400_000)
     ids = [await shop.submit() for _ in range(4)]
-    assert len(await (await shop.hire()).claim()) == 2
+    assert await claimed(await shop.hire()) == ids[:2]
     other = await shop.hire()
-    assert await other.claim() == []
 
     await shop.sql("UPDATE attempts SET leased_at = leased_at - INTERVAL 1 DAY WHERE queue_id = :id", id=shop.queue_id)
+    assert await other.claim() == []
 
-    assert await claimed(other) == ids[2:]
+    await shop.lapse(ids[0])
+    await shop.sweep()
+    assert await claimed(other) == [ids[2]]
 
 
 async def test_a_new_window_forgets_the_old_ones(shop: Workshop) -> None:
