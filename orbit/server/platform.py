@@ -6,8 +6,10 @@ import asyncio
 import re
 import secrets
 import socket
+from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from orbit.mysql.group_commit import GroupCommit, GroupLimits
 from orbit.server.handoff import Handoff
@@ -15,8 +17,11 @@ from orbit.server.reads import GroupedReads
 from orbit.server.tally import Tally
 
 if TYPE_CHECKING:
+    from collections.abc import Hashable
+
     from orbit.mysql.pool import LanePool
     from orbit.protocol.limits import Limits
+    from orbit.server.decide.backlog import Backlog
     from orbit.server.wake import Wake
 
 _HOST_MAX = 48
@@ -37,7 +42,8 @@ class Platform:
     `node` is its name in events, attempts and the audit; it changes with each start. `draining` is set when the node
     must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in groups, and
     `reads` for frequent reads. Other transactions use `pool`. `tally` counts requests and sessions.
-    `handoff` has the sessions that wait for tasks or events.
+    `handoff` has the sessions that wait for tasks or events. `backlogs` has, by queue, what the node remembers about
+    waiting tasks, for as long as a session uses it.
     """
 
     pool: LanePool
@@ -46,6 +52,9 @@ class Platform:
     draining: asyncio.Event = field(default_factory=asyncio.Event)
     node: str = field(default_factory=_node_name)
     tally: Tally = field(default_factory=Tally)
+    backlogs: defaultdict[str, WeakValueDictionary[Hashable, Backlog]] = field(
+        default_factory=lambda: defaultdict(WeakValueDictionary)
+    )
     commits: GroupCommit = field(init=False)
     reads: GroupedReads = field(init=False)
     handoff: Handoff = field(init=False)

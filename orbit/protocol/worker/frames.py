@@ -32,7 +32,8 @@ from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease,
 SUBPROTOCOL: Final = "pulse.worker.v1"
 PATH: Final = "/v1/workers"
 CAPACITY_MAX: Final = 1_000
-CAPABILITIES_MAX: Final = 64
+CAPABILITIES_MAX: Final = 1_000
+CAPABILITIES_MAX_OF_OLDER_NODES: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

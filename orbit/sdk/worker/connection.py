@@ -13,7 +13,7 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, Self, TypeAlias
 
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import result_text
@@ -21,9 +21,18 @@ from orbit.protocol.session.machine import Push
 from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, Finish
-from orbit.protocol.worker.frames import PATH, SUBPROTOCOL, VOCABULARY, Capability, Capacity, Hello, Welcome
+from orbit.protocol.worker.frames import (
+    CAPABILITIES_MAX_OF_OLDER_NODES,
+    PATH,
+    SUBPROTOCOL,
+    VOCABULARY,
+    Capability,
+    Capacity,
+    Hello,
+    Welcome,
+)
 from orbit.runtime import lease_clock
-from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerTimeout
+from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerError, WorkerProtocolError, WorkerTimeout
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
 from orbit.sdk.worker.errors import lost, worker_error
@@ -49,8 +58,8 @@ def new_worker_registration(
     """Create the identity and the secret of this process, for all its connections.
 
     Each process needs its own registration: a new connection ends the earlier session with the same one. `capacity`,
-    from 1 to 1000, is the maximum for every later `WorkerConnection.capacity`. The 1 to 64 capabilities are sorted.
-    Raises InvalidRequest, also for a duplicate capability.
+    from 1 to 1000, is the maximum for every later `WorkerConnection.capacity`. The 1 to 1000 capabilities are
+    sorted. Raises InvalidRequest, also for a duplicate capability.
     """
     registration = Hello(
         instance_id=new_id(),
@@ -124,7 +133,7 @@ class WorkerConnection:
             if not isinstance(error, OrbitError | TimeoutError):
                 raise
             failure = worker_error(error) if isinstance(error, OrbitError) else WorkerTimeout("no welcome in time")
-        raise failure
+        raise _explained(failure, registration)
 
     def __repr__(self) -> str:
         return f"WorkerConnection(instance_id={self._registration.instance_id!r}, error={self.error!r})"
@@ -283,6 +292,16 @@ def _check(registration: WorkerRegistration) -> None:
     else:
         return
     raise failure
+
+
+def _explained(failure: OrbitError, registration: WorkerRegistration) -> OrbitError:
+    """Say why a hello is invalid for a node although it has passed `_check`, which has the rules of today's nodes."""
+    count, most = len(registration.capabilities), CAPABILITIES_MAX_OF_OLDER_NODES
+    if isinstance(failure, WorkerError) and failure.code == ErrorCode.INVALID_ARGUMENT and count > most:
+        return WorkerProtocolError(
+            f"this worker has {count} kinds of task, but the Orbit node accepts only {most}; upgrade the nodes"
+        )
+    return failure
 
 
 def _checked(report: Finish) -> Finish:

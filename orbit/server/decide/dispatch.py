@@ -12,6 +12,11 @@ AGE_S: Final = 30
 _FIRST_WINDOW: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - as the database gives times
 
 
+def rank_of(priority: int, available_at: datetime, now: datetime) -> int:
+    """Return the priority of a task that is due, with what it has gained by waiting."""
+    return min(PRIORITY_MAX, priority + int((now - available_at).total_seconds()) // AGE_S)
+
+
 def window_start(now: datetime, window_ms: int) -> datetime:
     """Return the beginning of the current window. The windows follow each other without gaps since 1970."""
     return now - (now - _FIRST_WINDOW) % timedelta(milliseconds=window_ms)

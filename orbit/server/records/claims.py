@@ -9,13 +9,16 @@ locks, sorted, and then locked by primary key. For tasks with a key, pages of `i
 tasks that are due, and then the first tasks of these keys are read in the same way. Each page begins with another turn,
 so it skips the rest of a long line for one key (`services.workers.candidates`).
 
-Both queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
+A worker with many capabilities does not ask for each of them; see `decide.backlog`.
+
+The queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import Final
 
 from sqlalchemy import and_, bindparam, func, literal_column, select
@@ -23,6 +26,7 @@ from sqlalchemy.dialects.mysql import insert as upsert
 
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.worker.frames import Capability
+from orbit.server.decide.backlog import Kind, Line
 from orbit.server.decide.dispatch import AGE_S, PRIORITY_MAX
 from orbit.server.records.attempts import NOW, OPEN
 from orbit.server.records.ledger import NEEDED
@@ -41,6 +45,12 @@ _ABLE: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (
                    handler_version {_NAME.format(length=64, name="handler_version")},
                    payload_version {_NAME.format(length=64, name="payload_version")},
                    concurrency_key {_NAME.format(length=128, name="concurrency_key")})) AS able"""
+_LINES: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (
+                   number FOR ORDINALITY,
+                   handler {_NAME.format(length=128, name="handler")},
+                   handler_version {_NAME.format(length=64, name="handler_version")},
+                   payload_version {_NAME.format(length=64, name="payload_version")},
+                   priority SMALLINT PATH '$.priority')) AS able"""
 _CAPABLE: Final = """queue_id = %s AND handler = able.handler
                   AND handler_version = able.handler_version AND payload_version = able.payload_version"""
 _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, UTC_TIMESTAMP(6)) DIV {AGE_S})"
@@ -75,17 +85,74 @@ CANDIDATES: Final = _heads("IS NULL")
 HEADS: Final = _heads("= able.concurrency_key")
 """The first tasks of some keys. Each key is given with its capability."""
 _DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
+_FIRST_TURN: Final = f"""(SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
+             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""  # noqa: S608
 CANDIDATES_AND_KEYED: Final = Statement(
     f"""
     ({CANDIDATES.text}) UNION ALL
     SELECT able.number - 1, NULL, NULL, NULL
       FROM {_ABLE}
-     WHERE (SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
-             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1) < {_DELAYED}
+     WHERE {_FIRST_TURN} < {_DELAYED}
     """,  # noqa: S608 - made of constants
     (*CANDIDATES.names, "capabilities", "queue_id"),
 )
 """CANDIDATES, and a row without a time for each capability whose tasks with keys are not all delayed: its number."""
+
+
+@lru_cache(maxsize=64)
+def _page(ranges: int) -> Statement:
+    return Statement(
+        f"""
+        SELECT {_RANK}, available_at, task_id, concurrency_key, handler, handler_version, payload_version, priority,
+               available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6)
+          FROM tasks FORCE INDEX (ix_tasks_dispatch)
+         WHERE queue_id = %s AND state = 'WAITING' AND ({" OR ".join(["handler BETWEEN %s AND %s"] * ranges)})
+         LIMIT %s
+        """,  # noqa: S608 - made of constants
+        ("queue_id", *(f"name_{number}" for number in range(2 * ranges)), "page"),
+    )
+
+
+def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[Statement, dict[str, str | int]]:
+    """Return the query for some waiting tasks whose handlers are in these ranges.
+
+    A row has the columns of CANDIDATES, the capability, the priority, and whether the task can start now.
+    """
+    names = (name for pair in ranges for name in pair)
+    bounds = {f"name_{number}": name for number, name in enumerate(names)}
+    return _page(len(ranges)), {"queue_id": queue_id, "page": size, **bounds}
+
+
+def _priority(direction: str) -> str:
+    order = ", ".join(f"{column} {direction}" for column in _ORDER.split(", "))
+    return f"""(SELECT priority FROM tasks FORCE INDEX (ix_tasks_dispatch)
+                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL ORDER BY {order} LIMIT 1)"""  # noqa: S608
+
+
+SURVEY: Final = Statement(
+    f"""
+    SELECT able.number - 1, {_priority("ASC")}, {_priority("DESC")}, NULLIF({_FIRST_TURN}, '~') < {_DELAYED},
+           UTC_TIMESTAMP(6)
+      FROM {_ABLE}
+    """,  # noqa: S608 - made of constants
+    ("queue_id", "queue_id", "queue_id", "capabilities"),
+)
+"""For each capability: its number, the lowest and the highest priority of its waiting tasks without a key, whether
+those with a key are not all delayed (NULL if there are none), and the time."""
+LINES: Final = Statement(
+    f"""
+    SELECT able.number - 1, head.available_at, head.task_id, UTC_TIMESTAMP(6)
+      FROM {_LINES}
+      LEFT JOIN LATERAL (
+           SELECT task_id, available_at FROM tasks FORCE INDEX (ix_tasks_dispatch)
+            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = able.priority
+              AND start_before > UTC_TIMESTAMP(6)
+            ORDER BY {_ORDER}, task_id
+            LIMIT %s) AS head ON TRUE
+    """,  # noqa: S608 - made of constants
+    ("lines", "queue_id", "first"),
+)
+"""The first tasks of some lines, with the number of their line and the time. An empty line has a row without a task."""
 KEYED_PAGE: Final = Statement(
     f"""
     WITH page AS (
@@ -203,9 +270,18 @@ UNSTARTED: Final = compile_statement(
 """The attempts of an instance that may still start, with the data for their assignments."""
 
 
-def capabilities_text(capabilities: Iterable[Capability]) -> str:
+def _named(kind: Kind) -> dict[str, str]:
+    return {"handler": kind[0], "handler_version": kind[1], "payload_version": kind[2]}
+
+
+def capabilities_text(kinds: Iterable[Kind]) -> str:
     """Return the value for the parameter `capabilities`."""
-    return json.dumps([one.to_body() for one in capabilities])
+    return json.dumps([_named(kind) for kind in kinds])
+
+
+def lines_text(lines: Iterable[Line]) -> str:
+    """Return the value for the parameter `lines`."""
+    return json.dumps([{**_named(kind), "priority": priority} for kind, priority in lines])
 
 
 def heads_text(capability: Capability, keys: Iterable[str | None]) -> str:

@@ -237,10 +237,10 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
     if new:
         # If several tasks arrive at once, their workers can claim them together.
         waiter = claim_step.waiter_for(platform, everything[0].task.request) if len(everything) == 1 else None
-        questions = [] if waiter is None else claim_step.questions([waiter.who], 1)
+        inquiry = claim_step.Inquiry(platform, [] if waiter is None else [waiter.who], 1)
         try:
             ledger, answers = await Ledger.open_with(
-                tx, platform.wake, queue_id, before=[receipts(new)], then=questions
+                tx, platform.wake, queue_id, before=[receipts(new)], then=inquiry.questions
             )
         except DuplicateKey:
             raise Seen from None
@@ -248,10 +248,12 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
             if command.dated is not None:
                 command.dated.set()
         rows = [known or await ledger.create(one.task) for one, known in zip(everything, seen, strict=True)]
+        claim_step.announce(platform, tx, queue_id, [row for row in rows if not isinstance(row, Seen)])
         first = rows[0]
         # The caller gets the task as it was accepted, also if it is assigned at once.
         if waiter is not None and not isinstance(first, Seen):
-            await claim_step.hand_off(platform, tx, ledger, waiter, answers[1:], task=first)
+            claims = await inquiry.eligible(tx, answers[1:])
+            await claim_step.hand_off(platform, tx, ledger, waiter, claims, task=first)
         else:
             ledger.wake_queue()
     found = iter(rows)

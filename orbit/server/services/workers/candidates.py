@@ -1,6 +1,6 @@
 """Find the next tasks that a worker can do, without locks.
 
-Tasks without a key are read in order. Those with a key are read in the order of `tasks.key_turn`, about PAGES pages of
+`search` reads tasks without a key. Those with a key are read in the order of `tasks.key_turn`, about PAGES pages of
 PAGE tasks in one search. The next search of the session continues there, and begins again where the delayed tasks
 begin. So a search does not take longer if many tasks are delayed or wait for the same key. If it cannot read all keys,
 tasks with other keys may have to wait for one of the next searches, which follow soon. They end when they have
@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records import claims as claim_sql
+from orbit.server.services.workers.search import Search
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from orbit.mysql.transaction import Answer, Asked, Transaction
+    from orbit.mysql.transaction import Answer, Transaction
     from orbit.protocol.worker.frames import Capability
     from orbit.server.platform import Platform
     from orbit.server.services.workers.instances import Session
@@ -43,32 +44,25 @@ class Candidates:
     whole: bool = True
 
 
-def question(session: Session, count: int) -> Asked:
-    """Return the query for the first `count` tasks without a key, and for the capabilities that have some with one."""
-    capabilities = claim_sql.capabilities_text(session.capabilities)
-    query = claim_sql.CANDIDATES_AND_KEYED if session.concurrency_keys else claim_sql.CANDIDATES
-    return query, {"capabilities": capabilities, "queue_id": session.queue_id, "first": count, "count": count}
+async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer], wanted: int) -> Candidates | None:
+    """Finish a search. None if tasks with keys are waiting, which only `look` finds."""
+    found = await search.finish(tx, answers, wanted)
+    return None if found.keyed else Candidates([one.task_id for one in _in_order(found.rows)], found.whole)
 
 
-def without_keys(answer: Answer) -> Candidates | None:
-    """Read the answer to `question`. None if tasks with keys are waiting, which only `look` finds."""
-    if any(row[1] is None for row in answer.rows):
-        return None
-    return Candidates([one.task_id for one in _in_order(answer.rows)])
-
-
-async def look(platform: Platform, session: Session, count: int) -> Candidates:
+async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:
     """Find the first `count` tasks for the session's worker, with at most one for each key.
 
-    Raises the errors of `LanePool.read`. Safe to cancel.
+    It may find only the `wanted` ones if more would need further reads. Raises the errors of `LanePool.read`. Safe to
+    cancel.
     """
 
     async def work(tx: Transaction) -> Candidates:
-        rows = await tx.fetch(*question(session, count))
-        keyed = [session.capabilities[number] for number, available_at, _, _ in rows if available_at is None]
+        search = Search(platform.limits, session, count)
+        answers = await tx.together(*search.questions) if search.questions else []
+        rows, keyed, whole = await search.finish(tx, answers, wanted)
         walk = session.key_walk
         walk.keys_wait = bool(keyed)
-        whole = True
         for capability in keyed:
             keys, all_keys = await _free_keys(tx, session, capability, count, max(1, PAGES // len(keyed)))
             whole &= all_keys

@@ -55,7 +55,8 @@ async def claim(platform: Platform, session: Session, known: Callable[[], Situat
 async def _alone(platform: Platform, session: Session, known: Situation) -> Claimed:
     if known.room == 0:  # it has counted on the commands of a group
         return Claimed(full=True)
-    found = await candidates.look(platform, session, 2 * platform.limits.claim_batch)
+    batch = platform.limits.claim_batch
+    found = await candidates.look(platform, session, 2 * batch, min(known.room, batch) + claim_step.SPARE)
     if not found.task_ids:
         return Claimed(then=Next.LATER if found.whole else Next.SOON)
 

@@ -7,9 +7,9 @@ a claim that is alone waits for locks, so limits and concurrency keys need a tra
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
@@ -20,9 +20,11 @@ from orbit.server.records import claims as sql
 from orbit.server.records import instances as instance_sql
 from orbit.server.services.workers import candidates
 from orbit.server.services.workers.assignments import Claimed, Next, Permit, lease
+from orbit.server.services.workers.search import Search
 from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
+    from orbit.mysql.errors import Stage
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
@@ -33,6 +35,9 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.candidates import Candidates
     from orbit.server.services.workers.instances import Session
     from orbit.server.services.workers.situation import Situation
+
+SPARE: Final = 2
+"""A search wants so many more tasks than its claims can take, because other claims may have locked some."""
 
 
 @dataclass(slots=True)
@@ -45,28 +50,53 @@ class Claim:
     rows: list[TaskRow] = field(default_factory=list)
 
 
-def questions(sessions: Sequence[Session], count: int) -> list[Asked]:
-    """Return the statements that lock instances without waiting, and search `count` tasks for each kind of worker."""
-    if not sessions:
-        return []
-    lock = instance_sql.LOCK_FREE, {"instance_ids": sorted(one.instance_id for one in sessions)}
-    return [lock, *(candidates.question(one, count) for one in {_search(one): one for one in sessions}.values())]
+class Inquiry:
+    """Lock instances without waiting, and search `count` tasks for each kind of worker.
 
+    The caller sends `questions` along with its own statements, and passes their answers to `eligible`.
+    """
 
-def eligible(platform: Platform, sessions: Sequence[Session], answers: Sequence[Answer]) -> list[Claim]:
-    """Read the answers to `questions`. Return the claims that can share a transaction: they need no further locks."""
-    searches = dict(zip(dict.fromkeys(map(_search, sessions)), answers[1:], strict=True))
-    claims = []
-    for session in sessions:
-        situation = situation_of(platform, session, answers[0].rows)
-        found = candidates.without_keys(searches[_search(session)])
-        if situation is not None and not situation.limited and found is not None:
-            claims.append(Claim(session, situation, found))
-    return claims
+    def __init__(self, platform: Platform, sessions: Sequence[Session], count: int) -> None:
+        self._platform = platform
+        self._sessions = sessions
+        self._count = count
+        alike = {one.backlog: one for one in sessions}
+        self._searches = {backlog: Search(platform.limits, one, count) for backlog, one in alike.items()}
+        self.questions: list[Asked] = []
+        if sessions:
+            self.questions.append(
+                (instance_sql.LOCK_FREE, {"instance_ids": sorted(one.instance_id for one in sessions)})
+            )
+        for search in self._searches.values():
+            self.questions += search.questions
 
+    async def eligible(
+        self,
+        tx: Transaction,
+        answers: Sequence[Answer],
+        *,
+        started: Collection[str] = (),
+        ended: Collection[str] = (),
+    ) -> list[Claim]:
+        """Return the claims that can share a transaction: they need no further locks.
 
-def _search(session: Session) -> Hashable:
-    return session.capabilities, session.concurrency_keys
+        The transaction has `started` and `ended` these attempts.
+        """
+        claims, at = [], 1
+        for backlog, search in self._searches.items():
+            own, at = answers[at : at + len(search.questions)], at + len(search.questions)
+            sessions = [
+                (one, situation.after(started=started, ended=ended))
+                for one in self._sessions
+                if one.backlog is backlog
+                and (situation := situation_of(self._platform, one, answers[0].rows)) is not None
+                and not situation.limited
+            ]
+            batch = min(self._platform.limits.claim_batch, self._count)
+            wanted = SPARE + sum(min(situation.room, batch) for _, situation in sessions)
+            if sessions and (found := await candidates.without_keys(tx, search, own, wanted)) is not None:
+                claims += [Claim(one, situation, found) for one, situation in sessions]
+        return claims
 
 
 async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Sequence[Claim]) -> list[Claimed]:
@@ -102,18 +132,31 @@ async def hand_off(
     tx: Transaction,
     ledger: Ledger,
     waiter: Waiter[Session, Assignment],
-    answers: Sequence[Answer],
+    claims: Sequence[Claim],
     *,
     task: TaskRow,
 ) -> None:
     """Assign a task that this transaction creates, if a claim would get it and no older one. Else notify the queue."""
-    next_one = any(one.situation.room and not one.found.task_ids for one in eligible(platform, [waiter.who], answers))
+    next_one = any(one.situation.room and not one.found.task_ids for one in claims)
     in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
     if next_one and in_time and waiter.available:
         # The lease of a new task sends no statement, so the session is still available after it.
         waiter.take(tx, await lease(ledger, platform, waiter.who, task, Permit()))
     else:
         ledger.wake_queue()
+
+
+def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> None:
+    """Tell this node's overviews about new tasks, when other transactions can see them."""
+
+    def tell(_: Stage) -> None:
+        for backlog in platform.backlogs.get(queue_id, {}).values():
+            for row in rows if backlog.overview is not None else ():
+                kind = row["handler"], row["handler_version"], row["payload_version"]
+                backlog.submitted(kind, row["priority"], row["available_at"], keyed=row["concurrency_key"] is not None)
+
+    if any(row["priority"] for row in rows):
+        tx.when_over(tell)
 
 
 async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:

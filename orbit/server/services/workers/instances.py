@@ -20,6 +20,7 @@ from orbit.mysql.errors import DuplicateKey
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
 from orbit.protocol.worker.frames import Capability, Capacity, Hello, Welcome
+from orbit.server.decide.backlog import Backlog
 from orbit.server.records import instances as sql
 from orbit.server.services.access import Caller, check_queue, succeeds
 from orbit.server.wake import instance_key
@@ -59,6 +60,7 @@ class Session:
     concurrency_keys: bool
     cancellation_notifications: bool
     secret: Secret = field(repr=False)
+    backlog: Backlog = field(repr=False, compare=False)
     key_walk: KeyWalk = field(default_factory=KeyWalk, compare=False)
 
     def lease_secret(self, attempt_id: str) -> Secret:
@@ -110,6 +112,9 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
         concurrency_keys=hello.concurrency_keys,
         cancellation_notifications=hello.cancellation_notifications,
         secret=hello.instance_secret,
+        backlog=platform.backlogs[hello.queue_id].setdefault(
+            (frozenset(hello.capabilities), hello.concurrency_keys), Backlog(hello.capabilities)
+        ),
     )
     return session, _welcome(session, now, _until(platform, now), capacity=0, drain=drain)
 

@@ -97,7 +97,8 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     platform, several = group[0].platform, len(group) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
     most = sum(min(one.capacity_max, scope.limits.claim_batch) for one in sessions)
-    searches = claim_step.questions(sessions, most + scope.limits.claim_batch // 2 + 1)
+    inquiry = claim_step.Inquiry(platform, sessions, most + scope.limits.claim_batch // 2 + 1)
+    searches = inquiry.questions
     locks = _locks(asked, several, one=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
     ends = not several and bool(asked) and asked[0].report is not None
@@ -128,11 +129,9 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     verdicts: dict[Asked | ClaimRequest, Verdict] = {}
     for one in asked:
         verdicts[one] = await _verdict(hearing, one, decided, ledger.batch)
-    claims = claim_step.eligible(platform, sessions, answers[: len(searches)])
     started = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.RUNNING]
     ended = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.ENDED]
-    for claim in claims:
-        claim.situation = claim.situation.after(started=started, ended=ended)
+    claims = await inquiry.eligible(tx, answers[: len(searches)], started=started, ended=ended)
     for claim, claimed in zip(claims, await claim_step.assign(platform, tx, ledger, claims), strict=True):
         verdicts[wanted[claim.session.instance_id]] = claimed
     return [verdicts.get(one, ALONE) for one in group]

@@ -91,6 +91,7 @@ class Worker:
         """Begin the session. Raises the errors of `instances.register`."""
         self._greeted, welcome = await instances.register(self._platform, self._caller, hello)
         self._waiter: Waiter[Session, Assignment] = Waiter(self._greeted, self._may_get_more)
+        self._kinds = {kind_of(hello.queue_id, one) for one in hello.capabilities}
         _log.info("worker greeted", instance_id=hello.instance_id, revision=welcome.revision)
         return welcome
 
@@ -162,7 +163,6 @@ class Worker:
     async def _rest(self, news: Watch) -> None:
         """Wait for news. Until then, a transaction that accepts a new task can assign it to this worker."""
         limits, loop = self._platform.limits, asyncio.get_running_loop()
-        kinds = {kind_of(self._session.queue_id, one) for one in self._session.capabilities}
         begun = loop.time()
 
         async def send(assignment: Assignment, confirmed: bool) -> None:
@@ -171,7 +171,7 @@ class Worker:
         while True:
             # Other nodes can end and cancel what the worker has. The node's lookout only notices new tasks.
             until = begun + (limits.node_rest_s if self._has_nothing else limits.node_poll_s)
-            with self._platform.handoff.join(self._waiter, kinds):
+            with self._platform.handoff.join(self._waiter, self._kinds):
                 if not await self._waiter.wait(news, until - loop.time(), send) or not self._may_get_more():
                     return
 

@@ -596,7 +596,7 @@ NOW, TOMORROW = -1, 80_000
 async def rows_read(shop: Workshop, hand: Hand, found: list[str] | None = None) -> int:
     """How many rows and index entries the look for candidates reads, by the server's own count."""
     pool = Counting(shop.platform)
-    look = await candidates.look(replace(shop.platform, pool=pool), hand.session, 17)  # type: ignore[arg-type]  # - only reads
+    look = await candidates.look(replace(shop.platform, pool=pool), hand.session, 17, 17)  # type: ignore[arg-type]  # - only reads
     if found is not None:
         found += look.task_ids
     return pool.read_rows
@@ -690,7 +690,7 @@ async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platf
 
 async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=1_000, key=None)
-    capabilities = claim_sql.capabilities_text([TEXT])
+    capabilities = claim_sql.capabilities_text([(TEXT.handler, "v1", "v1")])
     by_index: list[tuple[Statement, dict[str, Any]]] = [
         (
             claim_sql.CANDIDATES,
