@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from datetime import timedelta
+from typing import Any, cast
 
 import click
 
@@ -12,7 +13,7 @@ from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound
 from orbit.terminal.examples import examples
-from orbit.terminal.options import drain_option, processes_options
+from orbit.terminal.options import drain_option, processes_options, queues_option
 
 
 @click.command(
@@ -20,11 +21,13 @@ from orbit.terminal.options import drain_option, processes_options
     epilog=examples("orbit worker shop.worker:runner", "orbit worker shop.worker:runner --processes --drain 2m"),
 )
 @click.argument("runner", metavar="MODULE:RUNNER")
+@queues_option
 @processes_options
 @drain_option
 def worker(
     *,
     runner: str,
+    queues: tuple[str, ...],
     processes: bool | None,
     max_tasks_per_child: int | None,
     max_memory_per_child: int | None,
@@ -47,7 +50,11 @@ def worker(
         raise click.UsageError(f"{runner}: {error}") from None
     if not isinstance(found, WorkerRunner):
         raise click.UsageError(f"{runner}: is not a WorkerRunner or an App")
+    if queues and not hasattr(found, "queues"):
+        raise click.UsageError(f"{runner}: --queues is for an App, whose tasks have a queue_name")
     try:
+        if queues:
+            cast("Any", found).queues = queues
         registry_of(found).set_processes(processes, max_tasks_per_child, max_memory_per_child)
     except InvalidConfiguration as error:
         raise click.UsageError(str(error)) from None

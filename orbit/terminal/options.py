@@ -26,6 +26,12 @@ drain_option: Final = click.option(
     show_default=True,
     help="How long started tasks may go on after a signal.",
 )
+queues_option: Final = click.option(
+    "--queues",
+    metavar="NAME,...",
+    multiple=True,
+    help="Only run the tasks with these values of queue_name, such as mail,default; by default all.",
+)
 
 
 class Size(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes no subscript

@@ -66,13 +66,28 @@ class App(Router, WorkerRunner):
     So an App can be passed wherever a Router or a WorkerRunner is expected. `receiver work` runs both in one process.
     """
 
-    def __init__(self, *, concurrency: int = 4, defaults: TaskDefaults | Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        concurrency: int = 4,
+        defaults: TaskDefaults | Mapping[str, Any] | None = None,
+        processes: bool = False,
+        max_tasks_per_child: int | None = None,
+        max_bytes_per_child: int | None = None,
+    ) -> None:
         """A worker runs at most `concurrency` tasks at a time. Raises InvalidConfiguration.
 
-        `defaults` are options for all tasks. Those of a task's definition replace them.
+        `defaults` are options for all tasks. Those of a task's definition replace them. With `processes`, plain
+        functions run in child processes, as WorkerRunner describes.
         """
         Router.__init__(self)
-        WorkerRunner.__init__(self, concurrency=concurrency)
+        WorkerRunner.__init__(
+            self,
+            concurrency=concurrency,
+            processes=processes,
+            max_tasks_per_child=max_tasks_per_child,
+            max_bytes_per_child=max_bytes_per_child,
+        )
         self.tasks: list[Task[Any, Any, Any]] = []
         self._defaults = app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None

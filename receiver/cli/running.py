@@ -6,7 +6,7 @@ import click
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.terminal.examples import examples
-from orbit.terminal.options import drain_option
+from orbit.terminal.options import drain_option, processes_options, queues_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import log_level_option, serving_options
 
@@ -78,18 +78,14 @@ def consume() -> None:
 @click.command(
     cls=LazyCommand,
     work="receiver.commands.work:work",
-    epilog=examples("receiver work shop:app", "python manage.py receiver work --reload"),
+    epilog=examples("receiver work shop:app --processes", "python manage.py receiver work --reload"),
 )
 @click.argument("name", metavar="[MODULE:APP]", required=False)
 @click.option(
     "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
 )
-@click.option(
-    "--queues",
-    metavar="NAME,...",
-    multiple=True,
-    help="Only run the tasks with these values of queue_name, such as mail,default; by default all.",
-)
+@queues_option
+@processes_options
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
 @drain_option
 @serving_options

@@ -12,11 +12,12 @@ import click
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
+from orbit.runtime.process.lifetime import show_crashes
 from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.sdk.errors import InvalidConfiguration
-from orbit.sdk.runner.service import HARD_STOP_S
+from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, is_named
 from receiver.app.definition import App
@@ -49,6 +50,9 @@ def work(
     name: str | None,
     concurrency: int | None,
     queues: tuple[str, ...],
+    processes: bool | None,
+    max_tasks_per_child: int | None,
+    max_memory_per_child: int | None,
     reload: bool,
     drain: timedelta,
     http: Address | None,
@@ -59,6 +63,7 @@ def work(
     if reload:
         raise SystemExit(run_with_reload(_stop_s(drain_s)))
     requests = take_requests()
+    show_crashes()
     unnamed = not (name or os.environ.get(VARIABLE))
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
@@ -73,6 +78,8 @@ def work(
     try:
         app.queues = queues or app.queues
         app.taken()
+        registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
+        worker_of(app).fork()  # now, before the receiver has threads and connections
     except InvalidConfiguration as error:
         fail(str(error), USAGE)
     collect_less_often()
@@ -129,8 +136,9 @@ async def _work(
             return
         began = True
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
-        _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency)
-        async with working(app, settings, shutdown, drain_s), systemd.watched(shutdown.drain):
+        monitor.stalled = stalled = lambda: app.health.stalled
+        _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
+        async with working(app, settings, shutdown, drain_s), systemd.watched(shutdown.drain, stalled=stalled):
             yield
 
     with shutdown_signals(_stop_s(drain_s), _late) as shutdown:

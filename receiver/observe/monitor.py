@@ -86,12 +86,14 @@ class Monitor:
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
         self._relay = relay
         self._more_checks: dict[str, Callable[[], str | None]] = {}
+        self.stalled: Callable[[], str | None] = lambda: None
+        """Returns why another part of the process needs a restart, or None."""
         self._unsent = Recent(self._summarise, every_s=COUNT_EVERY_S)
 
     @property
     def pages(self) -> Pages:
         """The pages by path."""
-        return {"/metrics": self.metrics, "/livez": alive, "/readyz": self.ready}
+        return {"/metrics": self.metrics, "/livez": self.alive, "/readyz": self.ready}
 
     async def close(self) -> None:
         """Cancel the queries that are running."""
@@ -116,6 +118,10 @@ class Monitor:
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
             **{name: problem() for name, problem in self._more_checks.items()},
         }
+
+    async def alive(self) -> Page:
+        """Answer 200, or 503 if the process needs a restart."""
+        return await alive(self.stalled())
 
     async def ready(self) -> Page:
         """Answer 200 if there are no problems, otherwise 503 with them."""
