@@ -35,6 +35,7 @@ async def test_a_call_replaces_the_options_of_the_definition(shop):
     [
         (lambda: jobs.moody.statement(["raise", "ok"], key="a", idempotent=True, max_attempts=2), ZeroDivisionError),
         (lambda: jobs.moody.statement(["fail"], key="a"), WorkerFailure),
+        (lambda: jobs.call.statement(1, key="a"), ConnectionRefusedError),
         (lambda: jobs.moody.statement(["junk"], key="a"), TaskFailed),
         (lambda: outbox.task("jobs.charge", {"cent": 1}, key="a"), TaskFailed),
         (lambda: outbox.task("jobs.typo", 1, key="a"), TaskFailed),
@@ -45,6 +46,12 @@ async def test_what_goes_wrong_in_a_task_reaches_the_test(shop, make, error):
     with pytest.raises(error):
         await run_tasks(jobs.app, dsn=shop.dsn)
     assert await shop.notes() == []
+
+
+async def test_an_exception_of_retry_on_uses_the_further_attempts(shop):
+    await shop.commit(jobs.call.statement(4, key="a"), jobs.call.statement(5, key="b"))
+    events = await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    assert [(one.state, one.error_code) for one in events] == [("SUCCEEDED", None), ("FAILED", "TASK_RAISED")]
 
 
 async def test_a_task_that_submits_itself_with_a_delay_runs_once_in_each_call(shop):
@@ -60,6 +67,17 @@ async def test_a_success_without_a_result_only_fits_a_function_that_allows_none(
     with pytest.raises(ValueError, match="null"):
         await apply(jobs.app, make_event(handler="jobs.charge", key="b"), dsn=shop.dsn)
     assert await shop.notes() == [("a", None)]
+
+
+async def test_a_result_that_does_not_fit_names_its_field(shop):
+    app = App()
+
+    @app.task("charge")
+    def charge() -> jobs.Charge: ...
+
+    charge.on_success(lambda tx, event, result: None)
+    with pytest.raises(ValueError, match=r"at \$\.cents"):
+        await apply(app, make_event(handler="charge", result={"cnets": 1}), dsn=shop.dsn)
 
 
 async def test_a_statement_that_a_failed_flush_has_kept_from_running_is_no_forgotten_one(shop, receiver, caplog):
