@@ -16,9 +16,10 @@ from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.sdk import WorkerRunner
 from orbit.sdk.runner.health import Vitals
+from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.testing import FakePlatform, Ignore, Refuse
-from tests.support.processes.waiting import until
+from tests.support.processes.waiting import until, wait_until
 from tests.support.sdk.runners import at_work, ended, leftovers, quick, running
 from tests.support.suspension import let_pass
 
@@ -152,3 +153,16 @@ async def test_a_handler_that_blocks_the_loop_is_named_in_a_warning(caplog: pyte
     (blocked,) = (one for one in caplog.messages if named in one)
     assert "test_health.py:" in blocked
     assert leftovers() == []
+
+
+async def test_a_worker_whose_loop_stands_still_is_stalled_until_it_runs_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit.sdk.runner.worker.LagWatch", partial(LagWatch, look_s=0.01, warn_s=0.01))
+    runner = quick()
+
+    @runner.handler("h")
+    async def blocking(payload: Any) -> None:
+        wait_until(lambda: runner.health.stalled is not None, "the watch to notice")
+
+    async with at_work(runner, limits=Limits(heartbeat_s=0.1)) as platform:
+        assert await ended(platform, platform.submit("h")) == [TaskState.SUCCEEDED]
+        await until(lambda: runner.health.stalled is None)
