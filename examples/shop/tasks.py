@@ -10,7 +10,7 @@ from examples.shop.models import Order
 from orbit.sdk import TaskContext
 from receiver import App, Event, Transaction
 
-app = App()
+app = App(processes=True)
 
 
 @dataclass

@@ -80,11 +80,12 @@ async def test_a_site_tests_its_tasks_without_orbit(site):
 @pytest.mark.parametrize(
     "command",
     [
-        ("work", f"--settings={SITE}.with_app"),
+        ("work", "--processes", f"--settings={SITE}.with_app"),
+        pytest.param(("work", f"--settings={SITE}.with_app"), marks=pytest.mark.long),
         pytest.param(("worker", f"{SITE}.jobs.tasks:runner"), marks=pytest.mark.long),
         pytest.param(("worker", "receiver.django:app"), marks=pytest.mark.long),
     ],
-    ids=["receiver work", "a plain runner", "the app as a runner"],
+    ids=["processes", "threads", "a plain runner", "the app as a runner"],
 )
 async def test_tasks_succeed_after_mysql_has_closed_their_connections(dsn, variables, command):
     del variables["ORBIT_SUBSCRIPTION_ID"]

@@ -85,7 +85,9 @@ async def test_libraries_work_in_a_child_and_a_new_child_has_its_parents_code(va
     variables |= traced | {"APP_CONFIGURES": "dictConfig", "APP_LOG": str(tmp_path / "log")}
     async with working(variables, "--max-tasks-per-child", "1", app="deployed:app") as (process, client):
         code.write_text(code.read_text().replace('"first"', '"a later one"'))
-        assert [await (await client.submit("usual", None)).result(timeout=30) for _ in range(3)] == [["first", True]] * 3
+        assert [await (await client.submit("usual", None)).result(timeout=30) for _ in range(3)] == [
+            ["first", True]
+        ] * 3
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "printed in a child\n" * 3)
     log = (tmp_path / "log").read_text()
