@@ -11,7 +11,8 @@ from sqlalchemy import create_engine, make_url, text
 from bench.agents.mix_app import TASKS
 from bench.harness.work import run_mix
 
-STORED = text("SELECT COUNT(*) FROM receiver_task_views")
+# Without a condition, InnoDB starts threads to count, which would take CPU time from the tasks.
+STORED = text("SELECT COUNT(*) FROM receiver_task_views WHERE task_version > 0")
 SUCCEEDED = text("SELECT COUNT(*) FROM receiver_task_views WHERE state = 'SUCCEEDED'")
 
 

@@ -17,10 +17,10 @@ class Missing(Exception):
     """Something is not installed. The message says what, and how to install it."""
 
 
-def wait_until(condition: Callable[[], bool], what: str, within_s: float = ANSWER_S) -> None:
+def wait_until(condition: Callable[[], bool], what: str, within_s: float = ANSWER_S, *, poll_s: float = POLL_S) -> None:
     """Wait until the condition is true. Raises AgentFailed if this takes too long."""
     until = time.monotonic() + within_s
     while not condition():
         if time.monotonic() > until:
             raise AgentFailed(f"{what}: not reached in {within_s:.0f} s")
-        time.sleep(POLL_S)
+        time.sleep(poll_s)

@@ -138,7 +138,7 @@ async def run_mix(submit: Callable[[str], object], stored: Callable[[], int], su
     async def run_all(tasks: int) -> None:
         for kind in shuffled(tasks):
             submit(kind)
-        wait_until(lambda: stored() >= submitted, f"{submitted} results stored")
+        wait_until(lambda: stored() >= submitted, f"{submitted} results stored", poll_s=0.1)
 
     async def work(tasks: int) -> dict[str, Any]:
         nonlocal submitted
