@@ -9,8 +9,8 @@ from __future__ import annotations
 from importlib.metadata import version
 from typing import Final
 
-from bench.benchmarks.worker import latency, throughput
 from bench.harness.rounds import Run, Side
+from bench.harness.tasks import latency, throughput
 from bench.orbit import running_orbit
 from bench.peers.redis import running_redis
 

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Raw, json
 
-from bench.benchmarks.worker import PAUSE_S, throughput
 from bench.harness.agent import AgentFailed
 from bench.harness.mix import COMPUTE_S
 from bench.harness.rounds import Run, Sample, Side
+from bench.harness.tasks import PAUSE_S, throughput
 from bench.orbit import running_orbit
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id

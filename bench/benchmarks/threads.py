@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from bench.benchmarks.worker import throughput
 from bench.harness.rounds import Run, Sample, Side
+from bench.harness.tasks import throughput
 from bench.orbit import running_orbit
 
 SLOTS: Final = 8

@@ -75,6 +75,18 @@ def test_a_commit_that_is_older_than_a_benchmark_is_measured_with_its_own_code()
     assert wrong_option["ratio_median"] < 0.5  # that release imports everything first
 
 
+def test_children_are_compared_with_threads_a_pool_and_a_task_that_is_alone():
+    lines = bench("children")
+    assert [line["reference_name"] for line in lines] == ["threads", "process pool", "alone", "alone"]
+    assert all(line["subject"] > 0 for line in lines)
+
+
+def test_a_commit_gets_the_agents_of_a_newer_benchmark():
+    (line,) = bench("threads", "--against=5107209d")
+    assert line["reference_name"].startswith("threads at 5107209")
+    assert line["reference"] > 0
+
+
 def test_sizing_has_a_line_for_each_growing_table_and_each_command():
     words = [sys.executable, "-m", "bench.sizing", "--orders=40", "--events=50"]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
