@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -21,14 +22,14 @@ from orbit.protocol.worker.attempt import Disposition, Finish
 from orbit.runtime import lease_clock
 from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
-from orbit.sdk.runner.handlers import Cancelled, StopReason
+from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, judge, uncalled, unknown
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
-from orbit.sdk.runner.rules import GRACE_S, Asked, Stage, Then, after_report, renew_at, why_late
+from orbit.sdk.runner.rules import FORCE, GRACE_S, Asked, Stage, Then, after_report, cleanup_s, renew_at, why_late
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.worker.connection import WorkerConnection
 from orbit.sdk.worker.lease import WorkerResult
@@ -144,16 +145,32 @@ class Pipeline:
             return execution
         live = execution.live
         assert execution.deadline is not None, "set by the start"
-        call = self._begin(execution, execution.deadline)
+        limit = math.inf  # the lease ends with the attempt's time
+        if children := self._children_for(execution.handler):
+            limit = execution.deadline - cleanup_s(execution.task.attempt_timeout_ms / 1000)
+            call: AnyCall = children.call(
+                Job(execution.task, live.attempt.attempt_id, limit), live.deadline, live.notify
+            )
+        else:
+            call = self._call_here(execution, execution.deadline)
         live.begin(call, execution.deadline)
-        while not await live.changes.until(lambda: not live.running or live.stopped is not None, lambda: live.deadline):
-            if lease_clock.now() >= live.deadline:
-                live.stop(_why_late(execution))
-        if (call.ended_at or 0.0) > live.deadline:
+
+        def end() -> float:
+            return min(live.deadline, limit)
+
+        def why() -> StopReason:
+            return StopReason.DEADLINE if limit <= live.deadline else _why_late(execution)
+
+        while not await live.changes.until(lambda: not live.running or live.stopped is not None, end):
+            if lease_clock.now() >= end():
+                live.stop(why())
+        if (call.ended_at or 0.0) > end():
             # The handler ended after its deadline, before the event loop could tell it to stop.
-            live.stop(_why_late(execution))
+            live.stop(why())
         if live.stopped is not None:
-            await live.changes.until(lambda: not live.running, lease_clock.now() + GRACE_S[live.stopped])
+            # A report lets the next attempt begin, so it waits until a child is gone.
+            grace_s = GRACE_S[live.stopped] + (FORCE[live.stopped].kill_s if call.killable else 0.0)
+            await live.changes.until(lambda: not live.running, lease_clock.now() + grace_s)
         if live.running and not call.killable:
             _log.error(
                 "handler %s: attempt %s was told to stop (%s) but does not end; its place stays occupied",
@@ -166,10 +183,11 @@ class Pipeline:
         report = judge(word, _told(execution), asked=live.asked)
         return execution.to(Stage.REPORTING, report=report, unheard=word is None)
 
-    def _begin(self, execution: Execution, deadline: float) -> AnyCall:
+    def _children_for(self, handler: RegisteredHandler) -> Children | None:
+        return self._slots if isinstance(self._slots, Children) and not handler.is_async else None
+
+    def _call_here(self, execution: Execution, deadline: float) -> Call:
         live, task, handler = execution.live, execution.task, execution.handler
-        if isinstance(self._slots, Children) and not handler.is_async:
-            return self._slots.call(Job(task, live.attempt.attempt_id, deadline), live.deadline, live.notify)
         return Call(
             handler,
             task.payload,

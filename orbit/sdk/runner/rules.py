@@ -38,6 +38,10 @@ GRACE_S: Final[Mapping[StopReason, float]] = MappingProxyType(
 """How long to wait for a handler that must stop, before its attempt is reported without its outcome."""
 
 
+CLEANUP_S: Final = 2.0
+"""The end of an attempt's time that a handler in a child process gets for cleaning up; see `cleanup_s`."""
+
+
 class Force(NamedTuple):
     """So many seconds after a handler in a child process was told to stop, it gets an exception, and it is killed."""
 
@@ -49,10 +53,9 @@ FORCE: Final[Mapping[StopReason, Force]] = MappingProxyType(
     {
         # Its outcome still counts, so it has time to say what it has left.
         StopReason.CANCEL_REQUESTED: Force(5.0, 7.0),
-        # The work ends before the report lets another attempt begin. The rest is for cleaning up.
-        StopReason.DEADLINE: Force(0.05, 2.0),
-        # Within the safety margin of a lease.
-        StopReason.LEASE_LOST: Force(0.05, 0.15),
+        StopReason.DEADLINE: Force(0.02, CLEANUP_S),
+        # Within the safety margin of a lease. No other reason lets a child live longer than this one would.
+        StopReason.LEASE_LOST: Force(0.02, 0.1),
         StopReason.SHUTDOWN: Force(0.4, 0.9),
     }
 )
@@ -164,6 +167,14 @@ def room(concurrency: int, lingering: int, reporting: int) -> int:
     if reporting > concurrency:
         return 0
     return min(CAPACITY_MAX, max(0, concurrency - lingering))
+
+
+def cleanup_s(timeout_s: float) -> float:
+    """Return how much earlier a handler in a child process must stop.
+
+    When the time is over, Orbit can begin the next attempt, so the child must be gone by then.
+    """
+    return min(CLEANUP_S, timeout_s / 10)
 
 
 def why_late(lease_deadline: float, attempt_deadline: float) -> StopReason:

@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -46,7 +47,7 @@ def receives(folder, context: TaskContext):
 
 
 def resists(folder):
-    program = subprocess.Popen(["sleep", "600"])
+    program = subprocess.Popen(["sleep", "600"], start_new_session=sys.platform == "linux")
     note(folder, "program", program.pid)
     note(folder, "began", os.getpid())
     while True:

@@ -19,10 +19,13 @@ from orbit.protocol.worker.frames import Capability
 from orbit.runtime.process.native import start_thread
 from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
 from orbit.sdk.runner.invocation import Invocation, context_of
+from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Job, Reader, frame
-from orbit.sdk.runner.processes.server import INTERRUPT, Links, flush_streams, kill_group
+from orbit.sdk.runner.processes.server import INTERRUPT, Links, flush_streams
 from orbit.sdk.runner.registry import Registry
 from orbit.sdk.usercode.forks import separate_grandchildren
+
+_log = logging.getLogger(__name__)
 
 
 def serve(registry: Registry, links: Links, is_due: Callable[[], bool]) -> None:
@@ -86,9 +89,10 @@ class _Child:
 
     def _is_worn(self) -> bool:
         most_tasks, most_bytes = self._registry.max_tasks_per_child, self._registry.max_bytes_per_child
-        return (most_tasks is not None and self._tasks >= most_tasks) or (
-            most_bytes is not None and _peak_bytes() > most_bytes
-        )
+        if most_bytes is not None and (peak := _peak_bytes()) > most_bytes:
+            _log.info("worker: replacing a child that has used %d MiB", peak // 2**20)
+            return True
+        return most_tasks is not None and self._tasks >= most_tasks
 
     def _interrupt(self, *_: object) -> None:
         if self._interruptible and self._is_due():

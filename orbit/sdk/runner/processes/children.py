@@ -18,9 +18,10 @@ from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.outcome import NOT_CALLED, Broke, Code, Word
 from orbit.sdk.runner.processes.ends import name_of, word_of
+from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
-from orbit.sdk.runner.processes.server import ForkServer, kill_group
-from orbit.sdk.runner.rules import FORCE, why_late
+from orbit.sdk.runner.processes.server import ForkServer
+from orbit.sdk.runner.rules import FORCE
 from orbit.sdk.runner.threads import AGAIN_S
 from orbit.sdk.session.changes import Changes
 
@@ -29,6 +30,9 @@ START_S: Final = 30.0
 
 RETIRE_S: Final = 5.0
 """How long a child may take to send its last logs and spans."""
+
+_STARTING_MAX: Final = 32
+"""So many children start at a time. The socket to the fork server holds only a few hundred messages."""
 
 _STACKS_BYTES: Final = 1024 * 1024
 
@@ -46,6 +50,8 @@ class ChildCall:
         self.ended_at: float | None = None
         self.told: StopReason | None = None
         self._leased_until = leased_until
+        self.answer: Done | None = None
+        """That of a handler which was told to stop. It only counts when the child and its programs are gone."""
         self._after_stop = (math.inf, math.inf)
         self._ended = ended
         self._child: _Child | None = None
@@ -57,7 +63,7 @@ class ChildCall:
     def begin(self, child: _Child) -> None:
         """Give the job to a child."""
         self._child, child.call, child.used = child, self, True
-        self._set_times()
+        self.set_times()
         child.send(frame(self.job))
 
     def stop(self, reason: StopReason) -> None:
@@ -69,23 +75,36 @@ class ChildCall:
             return
         self.told = reason
         self._after_stop = _earlier(self._after_stop, lease_clock.now(), reason)
-        self._set_times()
+        self.set_times()
         self._child.tell(reason)
 
     def leased_until(self, deadline: float) -> None:
         """Move the times at which the fork server acts if the worker does not."""
         self._leased_until = deadline
-        self._set_times()
+        self.set_times()
 
     def end(self, word: Word, at: float | None = None) -> None:
         """Store the outcome."""
         self.word, self.ended_at, self._child = word, at or lease_clock.now(), None
         self._ended()
 
-    def _set_times(self) -> None:
+    def exited(self, end: Exit, stacks: bytes) -> None:
+        """End the call, because its child is gone."""
+        why = self.told or "its time or its lease ended"
+        if self.answer is None:
+            broke = word_of(end, stacks)
+            how = f"was killed ({why})" if end.killed else f"crashed with {broke.exception}"
+            _log.error("%s %s at %s", self, how, broke.line or "an unknown line")
+            self.end(broke)
+            return
+        if isinstance(word := self.answer.word, Broke) and word.code is Code.HANDLER_CANCELLED and word.line:
+            _log.warning("%s was interrupted (%s) at %s", self, why, word.line)
+        self.end(word, self.answer.ended_at)
+
+    def set_times(self) -> None:
+        """Tell the fork server when to act. It does so even if the worker is frozen by then."""
         if self._child is not None:
-            reason = why_late(self._leased_until, self.job.deadline)
-            self._child.set_times(*_earlier(self._after_stop, self._leased_until, reason))
+            self._child.set_times(*_earlier(self._after_stop, self._leased_until, StopReason.LEASE_LOST))
 
 
 def _earlier(times: tuple[float, float], told_at: float, reason: StopReason) -> tuple[float, float]:
@@ -108,7 +127,7 @@ class _Child:
         self._loop = asyncio.get_running_loop()
         self._unsent = False
         self.set_times(kill_at=lease_clock.now() + START_S)
-        self._links = server.start_child(slot)
+        self._links, self.far_ends = server.start_child(slot)
         self.jobs = self._links.jobs
         self.reader = Reader(self.jobs)
 
@@ -142,16 +161,17 @@ class _Child:
         times.set(self.slot)
         return lease_clock.now() < first
 
-    def retire(self, *, at_most_s: float = RETIRE_S) -> None:
+    def retire(self) -> None:
         self.retired = True
-        self.set_times(kill_at=lease_clock.now() + at_most_s)
+        if self.call is None:
+            self.set_times(kill_at=lease_clock.now() + RETIRE_S)
         self.send(frame(None))
 
     def close(self) -> bytes:
         """Return what the child's `faulthandler` wrote."""
         self._loop.remove_reader(self.jobs)
         self._loop.remove_writer(self.jobs)
-        with closing(self._links), suppress(BlockingIOError):
+        with self.far_ends, closing(self._links), suppress(BlockingIOError):
             return os.read(self._links.stacks, _STACKS_BYTES)
         return b""
 
@@ -172,6 +192,7 @@ class Children:
         self._refused: set[int] = set()
         """The slots whose newest child did not."""
         self._again: dict[int, asyncio.TimerHandle] = {}
+        self._unstarted: deque[int] = deque()
         self._closing = False
         self._loop.add_reader(server.link, self._read_exits, Reader(server.link))
         for slot in range(server.slots):
@@ -214,15 +235,22 @@ class Children:
             self._ended(Exit(child.slot, -signal.SIGKILL, killed=True))
 
     def _start(self, slot: int) -> None:
-        if self._closing:
-            return
-        try:
-            child = self._children[slot] = _Child(self._server, slot)
-        except OSError as error:
-            self._refuse(slot, error.strerror or "no socket")
-            return
-        self._loop.add_reader(child.jobs, self._read, child)
-        child.send(frame(self._limits))
+        self._unstarted.append(slot)
+        self._start_more()
+
+    def _start_more(self) -> None:
+        while self._unstarted and not self._closing and self._starting() < _STARTING_MAX:
+            slot = self._unstarted.popleft()
+            try:
+                child = self._children[slot] = _Child(self._server, slot)
+            except OSError as error:
+                self._refuse(slot, error.strerror or "no socket")
+            else:
+                self._loop.add_reader(child.jobs, self._read, child)
+                child.send(frame(self._limits))
+
+    def _starting(self) -> int:
+        return sum(one.pid is None for one in self._children.values())
 
     def _refuse(self, slot: int, why: str) -> None:
         if not self._refused:
@@ -255,25 +283,31 @@ class Children:
             return
         except EOFError:
             self._loop.remove_reader(child.jobs)
+            if child in self._idle:
+                self._idle.remove(child)
             return
         fit = child.clear_times()
-        if isinstance(message, Done):
-            call, child.call = child.call, None
-            assert call is not None, "a child only answers a job"
-            if isinstance(word := message.word, Broke) and word.code is Code.HANDLER_CANCELLED and word.line:
-                _log.warning("%s was interrupted (%s) at %s", call, call.told or "its lease ended", word.line)
-            fit = fit and call.told is None and not message.worn
-            call.end(word, message.ended_at)
+        if (call := child.call) is None:
+            self._ready(child, message)
+        elif fit and call.told is None:
+            child.call, fit = None, not message.worn
+            call.end(message.word, message.ended_at)
         else:
-            child.pid = message
-            self._usable.add(child.slot)
-            self._refused.discard(child.slot)
-            self._changes.notify()
+            call.answer, fit = message, False
+            call.set_times()
         if fit and not self._closing:
             self._idle.append(child)
             self._dispatch()
         else:
             child.retire()
+
+    def _ready(self, child: _Child, pid: int) -> None:
+        child.pid = pid
+        child.far_ends.close()
+        self._usable.add(child.slot)
+        self._refused.discard(child.slot)
+        self._start_more()
+        self._changes.notify()
 
     def _read_exits(self, reader: Reader) -> None:
         try:
@@ -293,19 +327,15 @@ class Children:
 
     def _ended(self, end: Exit) -> None:
         child = self._children.pop(end.slot)
-        if child.call is not None:
+        if (call := child.call) is not None and call.answer is None:
             with suppress(BlockingIOError, EOFError):  # it may have answered just before
-                done = child.reader.next()
-                child.call.end(done.word, done.ended_at)
+                call.answer = child.reader.next()
         stacks = child.close()
         if child in self._idle:
             self._idle.remove(child)
-        if (call := child.call) is not None and call.word is None:
-            word = word_of(end, stacks)
-            how = f"was killed ({call.told or 'its lease ended'})" if end.killed else f"crashed with {word.exception}"
-            _log.error("%s %s at %s", call, how, word.line or "an unknown line")
-            call.end(word)
-        elif child.pid and call is None and not child.retired and not end.killed:
+        if call is not None:
+            call.exited(end, stacks)
+        elif child.pid and not child.retired and not end.killed:
             _log.warning("worker: a child process ended with %s while it had no task", name_of(end))
         if child.used or self._closing:
             self._start(end.slot)
@@ -313,5 +343,6 @@ class Children:
             self._start_later(end.slot)  # or a library that crashes in each fork would keep the machine busy
         else:
             self._refuse(end.slot, "the system refuses it" if end.code is None else name_of(end))
+        self._start_more()
         self._dispatch()
         self._changes.notify()

@@ -1,4 +1,4 @@
-"""What a fork of the worker must give up: two processes that use one connection read each other's answers."""
+"""What a fork of the worker cannot use as it is: connections, and logging that needs a thread."""
 
 from __future__ import annotations
 
@@ -9,13 +9,17 @@ import socket
 import stat
 import sys
 from contextlib import suppress
+from logging.handlers import QueueHandler, QueueListener
+from queue import Queue, SimpleQueue
+from typing import Any
 
 
 def disconnect(keep: int) -> None:
     """Cut this process off from each connection that the application has opened so far, without a word to its peer.
 
-    Libraries then find a connection that was closed, as after a long pause. The pools of Django and SQLAlchemy forget
-    theirs, because they would fail a task first. Only the descriptor `keep` and those of the logs stay.
+    Two processes on one connection would read each other's answers. Libraries now find a connection that was closed,
+    as after a long pause. The pools of Django and SQLAlchemy forget theirs, because they would fail a task first. Only
+    the descriptor `keep` and those of the logs stay.
     """
     kept = {_identity(one) for one in (0, 1, 2, keep, *_of_logs())}
     closed, peer = socket.socketpair()
@@ -28,17 +32,36 @@ def disconnect(keep: int) -> None:
     with suppress(Exception):  # Django is not used, or has no settings
         sys.modules["django.db"].connections.close_all()
     if (sqlalchemy := sys.modules.get("sqlalchemy.engine")) is not None:
-        gc.unfreeze()
-        for engine in [one for one in gc.get_objects() if issubclass(type(one), sqlalchemy.Engine)]:
+        for engine in _instances(sqlalchemy.Engine):
             if engine.dialect.name != "sqlite":  # it has no socket, and its database may be in memory
                 engine.dispose(close=False)
 
 
+def unqueue_logs() -> None:
+    """Let each QueueHandler call its listener directly. A fork lacks the listener's thread, so nothing would arrive."""
+    queued = [
+        one for one in _handlers() if isinstance(one, QueueHandler) and isinstance(one.queue, Queue | SimpleQueue)
+    ]
+    for listener in _instances(QueueListener) if queued else ():
+        for handler in queued:
+            if handler.queue is listener.queue:
+                vars(handler)["enqueue"] = listener.handle
+
+
+def _instances(kind: type) -> list[Any]:
+    """Neither library keeps a list of them."""
+    gc.unfreeze()
+    return [one for one in gc.get_objects() if issubclass(type(one), kind)]
+
+
+def _handlers() -> list[logging.Handler]:
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    return [handler for logger in loggers for handler in getattr(logger, "handlers", ())]
+
+
 def _of_logs() -> list[int]:
     """Return the sockets of syslog and the like. Nobody answers on them, so processes can share them."""
-    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
-    handlers = [handler for logger in loggers for handler in getattr(logger, "handlers", ())]
-    found = [getattr(handler, name, None) for handler in handlers for name in ("socket", "sock")]
+    found = [getattr(handler, name, None) for handler in _handlers() for name in ("socket", "sock")]
     return [one.fileno() for one in found if isinstance(one, socket.socket)]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import ctypes
+import asyncio
 import gc
 import os
 import select
@@ -11,8 +11,9 @@ import socket
 import struct
 import sys
 import warnings
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
 from traceback import print_tb
 from typing import Final, NamedTuple, TypeAlias
 
@@ -20,7 +21,8 @@ from orbit.runtime import lease_clock
 from orbit.runtime.process.lifetime import SIGNALS
 from orbit.runtime.process.native import is_patched
 from orbit.sdk.errors import InvalidConfiguration
-from orbit.sdk.runner.processes.inherited import disconnect
+from orbit.sdk.runner.processes.family import adopt_orphans, die_with_parent, groups_below, kill_group
+from orbit.sdk.runner.processes.inherited import disconnect, unqueue_logs
 from orbit.sdk.runner.processes.messages import Exit, Times, frame, socket_pair
 
 INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
@@ -29,7 +31,6 @@ INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
 _REQUEST: Final = struct.Struct("i")
 """The slot that needs a child, or `_LOOK`."""
 _LOOK: Final = -1
-_PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 class Links(NamedTuple):
@@ -60,11 +61,15 @@ class ForkServer:
         self.slots, self.times = slots, Times(slots)
         self.link, theirs = socket_pair()
         worker = os.getpid()
-        with theirs:
+        with theirs, _outside_task():
             self._pid = _fork(lambda: _Server(theirs, self.times, serve, worker).run())
+        _allow_descriptors(slots * len(Links._fields))
 
-    def start_child(self, slot: int) -> Links:
-        """Ask for a child. Raises OSError."""
+    def start_child(self, slot: int) -> tuple[Links, ExitStack]:
+        """Ask for a child. Raises OSError.
+
+        Also return the child's ends, to be closed when it has them. macOS can lose a socket that is only in transit.
+        """
         with ExitStack() as ours, ExitStack() as theirs:
             jobs, far_jobs = socket_pair()
             ours.enter_context(jobs)
@@ -78,7 +83,7 @@ class ForkServer:
                 os.set_blocking(end, False)
             socket.send_fds(self.link, [_REQUEST.pack(slot)], [far_jobs.fileno(), far_stops.fileno(), far_stacks])
             ours.pop_all()
-        return Links(jobs, stops, stacks)
+            return Links(jobs, stops, stacks), theirs.pop_all()
 
     def look(self) -> None:
         """Make the server read `times` now. By itself, it does so once a second."""
@@ -94,10 +99,31 @@ class ForkServer:
             os.waitpid(self._pid, 0)
 
 
-def kill_group(pid: int) -> None:
-    """Kill a child and all that it has started."""
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, signal.SIGKILL)
+@contextmanager
+def _outside_task() -> Iterator[None]:
+    """In a fork, Python 3.14.0 remembers the running task, and then refuses to run any other."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no event loop runs
+        task = None
+    if task is None:
+        yield
+        return
+    asyncio._leave_task(task.get_loop(), task)  # noqa: SLF001 - documented in "Extending asyncio"
+    try:
+        yield
+    finally:
+        asyncio._enter_task(task.get_loop(), task)  # noqa: SLF001
+
+
+def _allow_descriptors(more: int) -> None:
+    """Raise this process's limit, so that its children's sockets do not crowd out its connections."""
+    resource = import_module("resource")  # Windows has none
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY:
+        wanted = soft + more if hard == resource.RLIM_INFINITY else min(hard, soft + more)
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def flush_streams() -> None:
@@ -134,6 +160,8 @@ class _Server:
         """By process id."""
         self._interrupted: set[int] = set()
         self._killed: set[int] = set()
+        self._groups: dict[int, set[int]] = {}
+        """What a child had started when it was interrupted. Once it has ended, nothing shows whose they are."""
         self._woken, self._wake = os.pipe()
 
     def run(self) -> None:
@@ -153,8 +181,8 @@ class _Server:
         except (EOFError, ConnectionError):
             pass
         finally:
-            for pid in self._slots:
-                kill_group(pid)
+            for group in {*self._slots, *groups_below(os.getpid())}:
+                kill_group(group)
             for pid in self._slots:
                 os.waitpid(pid, 0)
 
@@ -166,10 +194,9 @@ class _Server:
         for number in (*SIGNALS, signal.SIGCHLD):
             signal.signal(number, _ignore)
             signal.siginterrupt(number, False)
-        if sys.platform == "linux":
-            # Adopt what killed children have started. As process 1 of a container, the worker would keep the zombies.
-            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+        adopt_orphans()
         disconnect(keep=self._link.fileno())
+        unqueue_logs()
         gc.freeze()  # a collection writes to each object, so that each child would get its own copy
 
     def _enforce(self) -> float:
@@ -182,18 +209,23 @@ class _Server:
                     soonest = min(soonest, at)
                 elif pid not in done:
                     done.add(pid)
+                    self._groups.setdefault(pid, set()).update(groups_below(pid))
                     if done is self._killed:
-                        kill_group(pid)
+                        self._kill(pid)
                     else:
                         os.kill(pid, INTERRUPT)
         return soonest - now
+
+    def _kill(self, pid: int) -> None:
+        for group in {pid, *self._groups.pop(pid, ())}:
+            kill_group(group)
 
     def _reap(self) -> None:
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 pid, status = ended
                 if pid in self._slots:
-                    kill_group(pid)
+                    self._kill(pid)
                     notice = Exit(self._slots.pop(pid), os.waitstatus_to_exitcode(status), pid in self._killed)
                     self._interrupted.discard(pid)
                     self._killed.discard(pid)
@@ -220,6 +252,7 @@ class _Server:
 
     def _become_child(self, slot: int, descriptors: list[int]) -> None:
         os.setpgid(0, 0)
+        die_with_parent()
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._link.close()

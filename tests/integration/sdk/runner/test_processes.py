@@ -3,12 +3,16 @@
 import asyncio
 import functools
 import json
+import logging
 import os
+import queue
 import resource
 import signal
 import socket
 import subprocess
 import time
+from contextlib import closing
+from logging.handlers import QueueHandler, QueueListener
 from pathlib import Path
 
 import pytest
@@ -22,7 +26,8 @@ from tests.support.sdk import forking_worker
 from tests.support.sdk.runners import at_work, counted, ended, quick
 from tests.support.sdk.unruly import line_of, noted, with_handlers
 
-SHORT_MS = 750
+SHORT_MS = 5_000
+"""A tenth of it is for cleaning up, which must be enough on a busy machine."""
 
 
 def worker(concurrency=1, **options):
@@ -103,6 +108,8 @@ async def test_at_their_time_limit_handlers_are_told_interrupted_and_killed_and_
         pids = [await noted(tmp_path / name, "began") for name in names] + [
             await noted(tmp_path / "resists", "program")
         ]
+        await ended(platform)
+        assert not any(is_alive(int(one)) for one in pids[:3]), "a report lets the next attempt begin"
         assert await noted(tmp_path / "receives", "cleaned up") == "DEADLINE"
         await until(lambda: not any(is_alive(int(one)) for one in pids))
         await counted(runner, lambda counts: counts.running == 0)
@@ -112,6 +119,28 @@ async def test_at_their_time_limit_handlers_are_told_interrupted_and_killed_and_
         last = platform.tasks[task_id].attempts[0].reports[-1]
         assert (last.error_code, json.loads(last.result)["line"]) == ("EXECUTION_DEADLINE", line_of(name))
         assert line_of(name) in caplog.text
+
+
+async def test_records_for_a_queue_reach_its_listeners_handlers(tmp_path):
+    logger, records = logging.getLogger("queued"), queue.Queue()
+    runner = worker()
+    runner.handler("logs")(lambda text: logger.error("%s", text))
+    with closing(logging.FileHandler(tmp_path / "log")) as file:
+        listener = QueueListener(records, file)
+        logger.addHandler(QueueHandler(records))
+        listener.start()
+        async with at_work(runner) as platform:
+            await result(platform, "logs", "in a child")
+        listener.stop()
+        logger.handlers.clear()
+    assert (tmp_path / "log").read_text() == "in a child\n"
+
+
+@pytest.mark.long
+async def test_hundreds_of_children_start(caplog):
+    async with at_work(worker(300)) as platform:
+        await platform.until(lambda: any(one.capacity == 300 for one in platform.connections))
+    assert "cannot start" not in caplog.text
 
 
 async def test_a_cancelled_handler_can_say_that_it_has_stopped(tmp_path):
