@@ -38,16 +38,22 @@ class _Found(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """Tasks in order. `whole` is true if all tasks were searched, so only `count` limits the result."""
+    """Tasks in order. `whole` is true if all tasks were searched, so only `count` limits the result.
+
+    `cut` is true if the search has stopped at the number that was wanted.
+    """
 
     task_ids: Sequence[str]
     whole: bool = True
+    cut: bool = False
 
 
 async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer], wanted: int) -> Candidates | None:
     """Finish a search. None if tasks with keys are waiting, which only `look` finds."""
     found = await search.finish(tx, answers, wanted)
-    return None if found.keyed else Candidates([one.task_id for one in _in_order(found.rows)], found.whole)
+    if found.keyed:
+        return None
+    return Candidates([one.task_id for one in _in_order(found.rows)], found.whole, found.cut)
 
 
 async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:
@@ -58,9 +64,9 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
     """
 
     async def work(tx: Transaction) -> Candidates:
-        search = Search(platform.limits, session, count)
+        search = Search(platform.limits, [session], count)
         answers = await tx.together(*search.questions) if search.questions else []
-        rows, keyed, whole = await search.finish(tx, answers, wanted)
+        rows, keyed, whole, cut = await search.finish(tx, answers, wanted)
         walk = session.key_walk
         walk.keys_wait = bool(keyed)
         for capability in keyed:
@@ -76,7 +82,7 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
             walk.after.clear()
         if task_ids or whole:
             walk.laps.clear()
-        return Candidates(task_ids, whole)
+        return Candidates(task_ids, whole, cut)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 

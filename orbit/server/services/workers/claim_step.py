@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
+    from orbit.server.decide.backlog import Backlog
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
@@ -58,10 +59,11 @@ class Inquiry:
 
     def __init__(self, platform: Platform, sessions: Sequence[Session], count: int) -> None:
         self._platform = platform
-        self._sessions = sessions
         self._count = count
-        alike = {one.backlog: one for one in sessions}
-        self._searches = {backlog: Search(platform.limits, one, count) for backlog, one in alike.items()}
+        self._alike: dict[Backlog, list[Session]] = {}
+        for one in sessions:
+            self._alike.setdefault(one.backlog, []).append(one)
+        self._searches = {backlog: Search(platform.limits, alike, count) for backlog, alike in self._alike.items()}
         self.questions: list[Asked] = []
         if sessions:
             self.questions.append(
@@ -87,9 +89,8 @@ class Inquiry:
             own, at = answers[at : at + len(search.questions)], at + len(search.questions)
             sessions = [
                 (one, situation.after(started=started, ended=ended))
-                for one in self._sessions
-                if one.backlog is backlog
-                and (situation := situation_of(self._platform, one, answers[0].rows)) is not None
+                for one in self._alike[backlog]
+                if (situation := situation_of(self._platform, one, answers[0].rows)) is not None
                 and not situation.limited
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
@@ -109,7 +110,8 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
         permitted = await _permitted(tx, ledger.queue_id, one.rows)
         given = [await lease(ledger, platform, one.session, row, permit) for row, permit in permitted]
         then = Next.LATER
-        if given and (len(one.found.task_ids) > batch or not one.found.whole):
+        missed = one.session.contention.missed = one.found.cut and len(one.rows) < room
+        if missed or (given and (len(one.found.task_ids) > batch or not one.found.whole)):
             then = Next.AT_ONCE
         elif room and one.found.task_ids and not given:
             then = Next.SOON

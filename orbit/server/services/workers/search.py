@@ -26,19 +26,25 @@ Rows = list[tuple[Any, ...]]
 
 
 class Found(NamedTuple):
-    """Tasks as rows of `claims.CANDIDATES`. If `whole` is false, the next search may find further ones at once."""
+    """Tasks as rows of `claims.CANDIDATES`.
+
+    If `whole` is false, the next search may find further ones at once. `cut` is true if one that wants more would.
+    """
 
     rows: Rows
     keyed: list[Capability]
     whole: bool = True
+    cut: bool = False
 
 
 class Search:
     """One search. Send `questions`, and pass their answers to `finish` in the same transaction. Safe to cancel."""
 
-    def __init__(self, limits: Limits, session: Session, count: int) -> None:
+    def __init__(self, limits: Limits, sessions: Sequence[Session], count: int) -> None:
+        """All `sessions` have the same backlog."""
         self._limits = limits
-        self._session = session
+        self._session = session = sessions[0]
+        self._wide = any(one.contention.missed for one in sessions)
         self._count = count
         self._backlog = backlog = session.backlog
         self._begun = now = asyncio.get_running_loop().time()
@@ -52,9 +58,11 @@ class Search:
 
     async def finish(self, tx: Transaction, answers: Sequence[Answer], wanted: int) -> Found:
         """Return the first `count` tasks, or only the `wanted` ones if more would need further reads."""
+        if self._wide:
+            wanted = max(wanted, self._count)
         if self._overview is not None:
             if rows := await self._merged(tx, Merge(self._overview, wanted)):
-                return Found(rows, [], whole=False)
+                return Found(rows, [], whole=False, cut=len(rows) == wanted < self._count)
             self._backlog.overview = None
             answers = await tx.together(*self._questions(self._plan))
         plan = self._plan
@@ -115,7 +123,8 @@ class Search:
             await self._read(tx, Merge(overview, wanted), list(lines), 1)
         elif lines:
             await self._read(tx, merge, list(lines), first_depth(wanted))
-        found = Found(await self._merged(tx, merge), self._keyed(keyed, page))
+        rows = await self._merged(tx, merge)
+        found = Found(rows, self._keyed(keyed, page), cut=len(rows) == wanted < self._count)
         # Tasks with keys are in no line, so an overview could not tell when it is their turn.
         if merge.tasks and not found.keyed and len(self._backlog.plan.direct) > FEW:
             overview.horizon = merge.tasks[-1].line[1], surveyed_at

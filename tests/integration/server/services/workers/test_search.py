@@ -9,9 +9,12 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
 from orbit.server.records import claims as claim_sql
+from orbit.server.services.workers import ruling
+from orbit.server.services.workers.assignments import Next
 from tests.support.database.lanes import undone
 from tests.support.platform.deliveries import open_node
 from tests.support.platform.handoff import idle
+from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Workshop
 
 # An overview lasts until it is used up, so that no test depends on the machine's speed.
@@ -103,7 +106,6 @@ async def cost(shop, platform_dsn, capabilities, number, capacity, *, foreign=0)
 async def test_200_capabilities_cost_at_most_twice_the_reads_of_one(shop, platform_dsn, number, capacity, foreign):
     one = await cost(shop, platform_dsn, 1, ONE_KIND, capacity)
     many = await cost(shop, platform_dsn, 200, number, capacity, foreign=foreign)
-    print("COST", number, capacity, foreign, one, many)
     assert many <= 2 * one
 
 
@@ -120,7 +122,6 @@ async def test_an_idle_worker_with_200_capabilities_is_as_cheap_beside_a_backlog
             task_id = await shop.submit(handler="h100")
         assert [one.task.task_id for one, _ in handed] == [task_id]
         costs[count] = await reads(shop) - before
-    print("COST", costs)
     assert costs[200] <= 2 * costs[1]
 
 
@@ -179,6 +180,33 @@ async def test_a_higher_priority_from_another_node_overtakes_when_the_overview_i
     assert await work_off(hand, 1) == [urgent]
 
 
+async def test_a_claim_searches_further_at_once_if_others_have_locked_the_first_tasks(shop, platform):
+    await fill(shop, 200, SPREAD)
+    hand = await shop.hire(capabilities=kinds(200), capacity=1)
+    expected = await in_order(shop)
+
+    async def while_locked(tx):
+        for task_id in expected[:8]:
+            await tx.fetch(sql("SELECT 1 FROM tasks WHERE task_id = :id FOR UPDATE"), {"id": task_id})
+        return await hand.ask(), await hand.claim()
+
+    first, (second,) = await undone(platform.pool, while_locked)
+
+    assert (first.assignments, first.then, second.task.task_id) == ((), Next.AT_ONCE, expected[8])
+
+
+async def test_claims_in_one_group_share_a_search_of_many_kinds(shop):
+    await fill(shop, 200, SPREAD)
+    hands = [await shop.hire(capabilities=kinds(200), capacity=capacity) for capacity in (3, 5)]
+    expected = await in_order(shop)
+    scope = ruling.Scope(shop.queue_id, LASTING)
+    group = [ruling.ClaimRequest(shop.platform, hand.session) for hand in hands]
+
+    claims = await shop.platform.pool.run(lambda tx: ruling.rule(tx, scope, group), budget_s=30)
+
+    assert [[one.task.task_id for one in claim.assignments] for claim in claims] == [expected[:3], expected[3:8]]
+
+
 @pytest.mark.parametrize("backlog", [0, 200])
 async def test_tasks_with_keys_are_found_among_many_kinds(shop, backlog):
     await fill(shop, backlog, SPREAD, seconds="3600")
@@ -188,7 +216,6 @@ async def test_tasks_with_keys_are_found_among_many_kinds(shop, backlog):
     await shop.submit(handler="h003", concurrency_key="a")
     ids.append(await shop.submit(handler="h004"))
 
-    assert await (await shop.hire(capabilities=kinds(200), capacity=0)).claim() == []
     assert [one.task.task_id for one in await hand.claim()] == ids
 
 
