@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby, takewhile
+from itertools import groupby, pairwise, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit.server.decide.dispatch import rank_of
@@ -68,6 +68,17 @@ class Overview:
         self.lines_used = 0
         """From how many lines the last search had its tasks."""
         self.heads: dict[int, dict[Kind, tuple[Place, Kind]]] = {}
+        self.following: dict[str, tuple[Line, Place]] = {}
+        """For the tasks that the last search has read, their line and the earliest place of the next one in it."""
+
+    def taken(self, task_ids: Iterable[str]) -> None:
+        """Move lines past these assigned tasks, which are in order. Without this, the next search would have to."""
+        for task_id in task_ids:
+            if task_id in self.following:
+                (kind, priority), following = self.following[task_id]
+                head = self.heads[priority].get(kind)
+                if head is not None and head[0][1] == task_id:
+                    self.begins((kind, priority), following)
 
     def begins(self, line: Line, place: Place | None) -> None:
         """Remember where a line begins, or that it is empty."""
@@ -99,9 +110,8 @@ class Merge:
         self.tasks: list[Entry] = []
         self._overview = overview
         self._wanted = wanted
-        # Expect to need as many lines as the last search, whose lines still seem to come first.
-        used = overview.lines_used or wanted
-        self._width = used + min(wanted, used + 1)
+        # Each line gives at least one task, but if tasks come in bursts of one kind, few lines give all.
+        self._width = min(wanted, 2 * overview.lines_used) or wanted
         self._read: dict[Line, tuple[Sequence[Place], bool]] = {}
 
     def add(self, now: datetime, lines: Mapping[Line, Sequence[Place]], depth: int) -> None:
@@ -121,6 +131,12 @@ class Merge:
         self.tasks = list(takewhile(lambda one: one.is_task, entries[: self._wanted]))
         if len(self.tasks) == min(self._wanted, len(entries)):
             self._overview.lines_used = len({one.line for one in self.tasks})
+            self._overview.following = {
+                place[1]: (line, following)
+                for line, (places, _) in self._read.items()
+                if places
+                for place, following in pairwise([*places, _after(places[-1])])
+            }
             return [], 0
         again = [one.line for one in entries[: self._wanted] if not one.is_task and one.line in self._read]
         if again and entries[len(self.tasks)].line in self._read:
@@ -135,8 +151,7 @@ class Merge:
         for line, (places, has_more) in self._read.items():
             found += [(line, place, True) for place in places]
             if has_more:
-                available_at, task_id = places[-1]
-                found.append((line, (available_at, task_id + "+"), False))
+                found.append((line, _after(places[-1]), False))
         for priority, heads in self._overview.heads.items():
             first = sorted(heads.values())[: self._width + len(self._read)]
             found += [((kind, priority), place, False) for place, kind in first if (kind, priority) not in self._read]
@@ -145,6 +160,11 @@ class Merge:
             for line, (available_at, task_id), is_task in found
             if available_at <= now
         )
+
+
+def _after(place: Place) -> Place:
+    """Return a place between this task and any later one."""
+    return place[0], place[1] + "+"
 
 
 def first_depth(wanted: int) -> int:

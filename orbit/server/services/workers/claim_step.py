@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
+from orbit.mysql.errors import Stage
 from orbit.protocol.json.values import new_id
 from orbit.server.decide import dispatch
 from orbit.server.records import attempts as attempt_sql
@@ -24,12 +26,11 @@ from orbit.server.services.workers.search import Search
 from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
-    from orbit.mysql.errors import Stage
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
-    from orbit.server.decide.backlog import Backlog
+    from orbit.server.decide.backlog import Backlog, Overview
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
@@ -109,6 +110,8 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
     for one, batch, room in zip(claims, batches, rooms, strict=True):
         permitted = await _permitted(tx, ledger.queue_id, one.rows)
         given = [await lease(ledger, platform, one.session, row, permit) for row, permit in permitted]
+        if (overview := one.session.backlog.overview) is not None:
+            tx.when_over(partial(_move_on, overview, [row["task_id"] for row, _ in permitted]))
         then = Next.LATER
         missed = one.session.contention.missed = one.found.cut and len(one.rows) < room
         if missed or (given and (len(one.found.task_ids) > batch or not one.found.whole)):
@@ -117,6 +120,11 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
             then = Next.SOON
         results.append(Claimed(given or (), then, full=batch == 0))
     return results
+
+
+def _move_on(overview: Overview, task_ids: Sequence[str], stage: Stage) -> None:
+    if stage is Stage.COMMITTED:
+        overview.taken(task_ids)
 
 
 def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
