@@ -138,8 +138,8 @@ class Search:
         return [(-one.negative_rank, one.available_at, one.task_id, None) for one in merge.tasks]
 
     async def _read(self, tx: Transaction, merge: Merge, lines: Sequence[Line], depth: int) -> None:
-        asked = {"lines": sql.lines_text(lines), "queue_id": self._session.queue_id, "first": depth}
-        rows = await tx.fetch(sql.LINES, asked)
+        text = sql.lines_text(lines)
+        rows = await tx.fetch(sql.LINES, {"lines": text, "queue_id": self._session.queue_id, "first": depth})
         places: list[list[Place]] = [[] for _ in lines]
         for number, available_at, task_id, _ in rows:
             if task_id is not None:
