@@ -85,7 +85,7 @@ def test_a_hello_is_read_and_written() -> None:
         ({"instance_secret": INSTANCE_SECRET[:-1] + "9"}, "body.instance_secret"),
         ({"capabilities": []}, "body.capabilities"),
         (
-            {"capabilities": [{**NORMALIZE.to_body(), "handler": f"h{number}"} for number in range(65)]},
+            {"capabilities": [{**NORMALIZE.to_body(), "handler": f"h{number}"} for number in range(1001)]},
             "body.capabilities",
         ),
         ({"capabilities": [NORMALIZE.to_body()] * 2}, "body.capabilities"),
