@@ -41,7 +41,7 @@ def site(dsn):
 
 async def test_the_sites_own_tests_pass(site):
     _, report = await manage("test", f"{SITE}.jobs.checks", variables=site)
-    assert "Ran 28 tests" in report
+    assert "Ran 29 tests" in report
 
 
 async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials):

@@ -4,7 +4,6 @@ import pytest
 
 from tests.support.receiver import jobs
 from tests.support.receiver.library import engine_of
-from tests.support.receiver.process import receiver_variables
 
 
 class Shop:
@@ -29,9 +28,3 @@ class Shop:
 async def shop(receiver):
     await receiver.sql(jobs.SCHEMA)
     return Shop(receiver)
-
-
-@pytest.fixture
-def variables(tmp_path, node, credentials, receiver, shop):
-    """No subscription exists yet."""
-    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)

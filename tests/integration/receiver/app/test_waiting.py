@@ -17,7 +17,7 @@ from tests.support.platform.rows import rows
 from tests.support.processes.shell import Shell
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import jobs
-from tests.support.receiver.process import ReceiverProcess, message, subscribe
+from tests.support.receiver.process import ReceiverProcess, message
 
 APP = "tests.support.receiver.jobs:app"
 UNHEARD = Capability(handler="jobs.unheard", handler_version="v1", payload_version="v1")
@@ -84,7 +84,6 @@ async def test_the_task_of_a_guide_survives_a_night_and_a_kill_before_its_start(
 async def test_status_counts_the_tasks_without_a_start_until_its_command_has_repeated_them(
     variables, client, node, api, ran, orbit
 ):
-    variables |= {"ORBIT_SUBSCRIPTION_ID": await subscribe(api)}
     killed = await client.submit("jobs.unheard", 1)
     await die_before_the_start(node, api, killed.task_id)
     await client.submit("jobs.unheard", 2)

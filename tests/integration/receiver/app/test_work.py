@@ -24,6 +24,12 @@ from tests.support.receiver.process import ReceiverProcess, message, receiver_va
 APP = "tests.support.receiver.jobs:app"
 
 
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver, shop):
+    """No subscription exists yet."""
+    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+
+
 def work(variables, *options):
     return ReceiverProcess("work", APP, *options, variables=variables)
 

@@ -48,18 +48,18 @@ class Queues(TransactionTestCase):
         for (backend, queue_name), version in versions.items():
             result = work.echo.using(backend=backend, queue_name=queue_name).enqueue(1)
             (row,) = [one for one in submitted_sync() if one.key == result.id]
-            self.assertEqual(row.request.handler_version, version)
+            self.assertEqual(row.task.handler_version, version)
             self.assertEqual(ran(result).return_value, [[1], {}])
 
     def test_a_task_that_a_release_has_stored_for_another_queue_still_runs(self):
         result = work.echo.using(queue_name="mail").enqueue(1)
         execute("""UPDATE receiver_outbox SET request = REPLACE(request, '"queue.mail"', '"v1"')""")
-        self.assertEqual(submitted_sync()[0].request.handler_version, "v1")
+        self.assertEqual(submitted_sync()[0].task.handler_version, "v1")
         self.assertEqual((ran(result).return_value, result.task.queue_name), ([[1], {}], "mail"))
 
     def test_retry_on_gives_only_its_exceptions_further_attempts(self):
         again = work.succeed_at.using(backend="declared").enqueue(2)
-        self.assertEqual(submitted_sync()[0].request.retry.initial_delay_ms, 7_000)
+        self.assertEqual(submitted_sync()[0].task.retry.initial_delay_ms, 7_000)
         self.assertEqual((ran(again).status, again.attempts), ("SUCCESSFUL", 2))
         self.assertEqual(ran(work.fail.using(backend="declared").enqueue("no")).attempts, 1)
         with self.assertRaisesRegex(InvalidTaskBackend, "retry_on"):
@@ -67,6 +67,12 @@ class Queues(TransactionTestCase):
 
 
 class Enqueueing(TransactionTestCase):
+    def test_the_key_of_a_long_attempt_that_a_release_has_stored_stays_the_same_task(self):
+        with transaction.atomic():
+            outbox.submit("long", 1, key="a", attempt_timeout_s=7_200, timeout_s=3_600)
+            outbox.submit("long", 1, key="a", attempt_timeout_s=7_200)
+        self.assertEqual([one.task.task_timeout_ms for one in submitted_sync()], [3_600_000])
+
     def test_a_rollback_takes_the_task_back(self):
         with transaction.atomic():
             result = work.echo.enqueue()
