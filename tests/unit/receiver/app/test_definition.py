@@ -73,9 +73,9 @@ def test_a_name_and_a_state_have_only_one_function():
 
 def test_more_tasks_than_a_worker_can_name_are_refused_at_the_import():
     app = App()
-    for number in range(64):
+    for number in range(1000):
         app.task(f"task-{number}")(charge)
-    with pytest.raises(InvalidConfiguration, match=r"one-more.*64"):
+    with pytest.raises(InvalidConfiguration, match=r"one-more.*1000"):
         app.task("one-more")(charge)
 
 
