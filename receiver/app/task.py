@@ -17,7 +17,7 @@ from receiver.handler.router import STATES
 from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.progress import parameters, result_of
-from receiver.outbox.request import row_of
+from receiver.outbox.request import Options, check_names, row_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from receiver.app.options import TaskOptions
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
-    from receiver.outbox.request import Options
     from receiver.outbox.statement import TaskInsert
 
 T = TypeVar("T")
@@ -74,8 +73,7 @@ class Task(Generic[T, R, F]):
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        check_payload(self.name, self.handler, payload)
-        key = key_for(self.name) if key is None else key
+        key = self._checked(payload, key, options)
         self._app.write_task(self.name, payload, key, merged(self._defaults, options))
         return str(plain(key))
 
@@ -87,8 +85,7 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        check_payload(self.name, self.handler, payload)
-        key = key_for(self.name) if key is None else key
+        key = self._checked(payload, key, options)
         row = by_payload(row_of(self.name, payload, key, merged(self._defaults, options)), key)
         insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
         return insert
@@ -131,6 +128,12 @@ class Task(Generic[T, R, F]):
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
         self._route(set(STATES) - {"SUCCEEDED"}, function)
         return function
+
+    def _checked(self, payload: object, key: str | None, options: Options) -> str:
+        """Check a submission, and return its key."""
+        check_names(options, Options.__annotations__)  # first, because the fields of a payload are often passed so
+        check_payload(self.name, self.handler, payload)
+        return key_for(self.name) if key is None else key
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""

@@ -200,7 +200,7 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
         _note_error(ended, error)
         task_finished.send_robust(type(backend), task_result=finished(result, ended))  # so Django logs the traceback
         if isinstance(error, sdk.WorkerFailure):
-            raise sdk.WorkerFailure(error.code, error.retryable, ended) from error
+            raise sdk.WorkerFailure(error.code, error.retryable, ended, retry_after_s=error.retry_after_s) from error
         again = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
         raise sdk.WorkerFailure(TASK_RAISED, again, ended) from error
     task_finished.send_robust(type(backend), task_result=finished(result, ended))

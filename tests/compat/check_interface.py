@@ -32,6 +32,11 @@ HANDLED["a9db0ec"] = {
 }
 # That release marks it "Not public", and it needs two arguments whose classes no public module exports.
 HANDLED["52492b9"] = {"receiver.service.Receiver.for_command: Public object was removed: for_command"}
+# Without the argument it is still an hour, unless a longer attempt would be cut short by that.
+EVERYWHERE = {
+    f"orbit.sdk.{method}: Parameter default was changed: timeout_s"
+    for method in ("client.OrbitClient.submit", "schedules.ScheduleMethods.schedule")
+}
 
 
 @functools.cache
@@ -79,7 +84,7 @@ def broken_inputs(old, new):
 
 
 def test_names_and_signatures(release):
-    broken = set(broken_names(release, TODAY)) - HANDLED.get(release.root.name, set())
+    broken = set(broken_names(release, TODAY)) - EVERYWHERE - HANDLED.get(release.root.name, set())
     assert not broken, "\n".join(broken)
 
 

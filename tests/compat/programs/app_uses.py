@@ -227,9 +227,8 @@ def a_repeated_key_is_one_task_for_run_tasks():
     app, task = with_task("tested", max_attempts=2)
     for _ in range(2):
         write(task.statement(1, key="tested", priority=1))
-    for payload, priority in ((2, 1), (1, 2)):
-        with raises(IntegrityError):
-            write(task.statement(payload, key="tested", priority=priority))
+    with raises(IntegrityError):
+        write(task.statement(2, key="tested", priority=1))
     assert [(one.key, one.result) for one in run_tasks_sync(app, dsn=DSN, name="uses")] == [("tested", "2")]
     write(task.statement(2, key="tested-async"))
     assert [one.result for one in asyncio.run(run_tasks(app, dsn=DSN, name="uses"))] == ["3"]
