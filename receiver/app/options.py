@@ -90,6 +90,7 @@ def merged(defaults: Options, given: Options) -> Options:
     """Return the options of one submission. A start that the call gives, in either form, replaces the definition's."""
     if fixed := given.keys() & _OF_WORKER:
         raise TypeError(f"{min(fixed)} is for the worker, so it belongs in @app.task, and not in a submission")
+    check_names(given, Options.__annotations__)
     if any(given.get(name) is not None for name in _STARTS):
         defaults = cast("Options", {name: one for name, one in defaults.items() if name not in _STARTS})
     return {**defaults, **given}

@@ -17,7 +17,7 @@ from receiver.handler.router import STATES
 from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.progress import parameters, result_of
-from receiver.outbox.request import Options, check_names, row_of
+from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from receiver.app.options import TaskOptions
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
+    from receiver.outbox.request import Options
     from receiver.outbox.statement import TaskInsert
 
 T = TypeVar("T")
@@ -73,8 +74,10 @@ class Task(Generic[T, R, F]):
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        key = self._checked(payload, key, options)
-        self._app.write_task(self.name, payload, key, merged(self._defaults, options))
+        options = merged(self._defaults, options)  # first, because a payload's fields are often passed as options
+        check_payload(self.name, self.handler, payload)
+        key = key_for(self.name) if key is None else key
+        self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
     def statement(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
@@ -85,8 +88,10 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        key = self._checked(payload, key, options)
-        row = by_payload(row_of(self.name, payload, key, merged(self._defaults, options)), key)
+        options = merged(self._defaults, options)
+        check_payload(self.name, self.handler, payload)
+        key = key_for(self.name) if key is None else key
+        row = by_payload(row_of(self.name, payload, key, options), key)
         insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
         return insert
 
@@ -128,12 +133,6 @@ class Task(Generic[T, R, F]):
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
         self._route(set(STATES) - {"SUCCEEDED"}, function)
         return function
-
-    def _checked(self, payload: object, key: str | None, options: Options) -> str:
-        """Check a submission, and return its key."""
-        check_names(options, Options.__annotations__)  # first, because the fields of a payload are often passed so
-        check_payload(self.name, self.handler, payload)
-        return key_for(self.name) if key is None else key
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""

@@ -17,10 +17,15 @@ from tests.support.checkout import ROOT
 from tests.support.platform.spans import recording, span_id
 from tests.support.processes import linux
 from tests.support.processes.waiting import eventually, is_alive, until
-from tests.support.receiver.process import ReceiverProcess, message
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 from tests.support.sdk.unruly import line_of, noted
 
 APP = "tests.support.receiver.with_children:app"
+
+
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver):
+    return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
 
 
 @asynccontextmanager
