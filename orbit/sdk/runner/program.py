@@ -44,8 +44,8 @@ async def serve_until(runner: WorkerRunner, client: OrbitClient, shutdown: Shutd
     try:
         await asyncio.wait([running, asked[0]], return_when=asyncio.FIRST_COMPLETED)
         if shutdown.drain.is_set():
-            if shutdown.first is not None:
-                _log.info("worker: received %s; draining for at most %.0f s", shutdown.first.name, drain_s)
+            received = "" if shutdown.first is None else f"received {shutdown.first.name}; "
+            _log.info("worker: %sdraining for at most %.0f s", received, drain_s)
             worker_of(runner).drain_within(drain_s)
             await asyncio.wait([running, asked[1]], return_when=asyncio.FIRST_COMPLETED)
         if shutdown.hard.is_set():

@@ -16,11 +16,13 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.attempts import Attempts
 from orbit.sdk.runner.counts import RunnerCounts
+from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.health import Vitals
 from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.runner.link import Link
 from orbit.sdk.runner.processes.child import serve
 from orbit.sdk.runner.processes.server import ForkServer
+from orbit.sdk.runner.rules import FORCE
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.forks import separate_children
@@ -168,7 +170,10 @@ class Worker:
 
         def handlers_until() -> float:
             assert self._drain_until is not None
-            return self._drain_until - min(REPORT_RESERVE_S, (self._drain_until - begun) / 5)
+            reserve_s = min(REPORT_RESERVE_S, (self._drain_until - begun) / 5)
+            if self._server is not None:  # the report about a child waits until it is gone
+                reserve_s += FORCE[StopReason.SHUTDOWN].kill_s
+            return self._drain_until - reserve_s
 
         # Until the platform has confirmed the drain, there may be more assignments.
         await attempts.changes.until(lambda: talking.done() or (attempts.over and link.drained), handlers_until)

@@ -16,7 +16,7 @@ from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.handlers import StopReason
-from orbit.sdk.runner.outcome import NOT_CALLED, Broke, Code, Word
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Broke, Code, Word
 from orbit.sdk.runner.processes.ends import name_of, word_of
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
@@ -99,6 +99,8 @@ class ChildCall:
             return
         if isinstance(word := self.answer.word, Broke) and word.code is Code.HANDLER_CANCELLED and word.line:
             _log.warning("%s was interrupted (%s) at %s", self, why, word.line)
+        elif self.told in TOO_LATE:
+            _log.warning("%s ended after it was told to stop (%s), so its outcome does not count", self, why)
         self.end(word, self.answer.ended_at)
 
     def set_times(self) -> None:

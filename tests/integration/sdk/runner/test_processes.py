@@ -186,12 +186,13 @@ async def test_renewals_keep_a_child_alive_beyond_its_first_lease(tmp_path):
         assert await ended(platform, task_id) == [TaskState.SUCCEEDED]
 
 
-async def test_a_halt_kills_and_reports(tmp_path):
+@pytest.mark.parametrize("stop", [WorkerRunner.halt, lambda runner: runner.stop(3)], ids=["halt", "short drain"])
+async def test_a_stop_kills_and_reports(tmp_path, stop):
     runner = worker()
     async with at_work(runner) as platform:
         task_id = platform.submit("resists", str(tmp_path))
         pids = [int(await noted(tmp_path, step)) for step in ("began", "program")]
-        await runner.halt()
+        await stop(runner)
         assert (await evidence(platform, task_id))[0] == "WORKER_STOPPED"
     await until(lambda: not any(map(is_alive, pids)))
 
