@@ -74,9 +74,10 @@ class Task(Generic[T, R, F]):
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
+        options = merged(self._defaults, options)  # first, because a payload's fields are often passed as options
         check_payload(self.name, self.handler, payload)
         key = key_for(self.name) if key is None else key
-        self._app.write_task(self.name, payload, key, merged(self._defaults, options))
+        self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
     def statement(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
@@ -87,9 +88,10 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
+        options = merged(self._defaults, options)
         check_payload(self.name, self.handler, payload)
         key = key_for(self.name) if key is None else key
-        row = by_payload(row_of(self.name, payload, key, merged(self._defaults, options)), key)
+        row = by_payload(row_of(self.name, payload, key, options), key)
         insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
         return insert
 
