@@ -211,7 +211,7 @@ ONLY ?=
 HANDLER ?= orm
 
 .PHONY: chaos
-chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=app
+chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes
 	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $(HANDLER)
 
 SEQUENCES ?= 100

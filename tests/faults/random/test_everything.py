@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.support.chaos import hostages
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.run import chaos
 from tests.support.chaos.schedule import EVERY_S, FIRST_S
@@ -43,3 +44,18 @@ async def test_an_app_in_receiver_work_has_each_row_once_although_it_is_killed(t
     assert run.fired == len(run.planned) > 0
     assert run.history is not None
     assert run.history.final.bookings
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_tasks_that_hang_crash_or_leak_harm_no_other_and_end_with_their_lease(tmp_path: Path) -> None:
+    seconds = FIRST_S + hostages.EVERY_S * len(hostages.CATALOGUE)
+    run = await chaos(SEED, seconds, tmp_path, print, only="hostage", handler="processes")
+
+    assert run.violations == {}
+    assert run.fired == len(run.planned)
+    assert {one.name for one in run.planned} == hostages.CATALOGUE.keys()
+    assert run.history is not None
+    # Otherwise, a fault would excuse every attempt, and no child would have to be replaced.
+    assert sum(not hit for _, _, hit in run.history.attempts()) > 100
+    assert len({call.process for call in run.history.calls}) < len(run.history.calls) / 2

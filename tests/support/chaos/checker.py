@@ -13,13 +13,19 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from tests.support.chaos.orders import FIRST, SECOND, is_idempotent
+from tests.support.chaos.vices import OVERDUE, VICES, vice_of
 from toxiproxy import Point
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from tests.support.chaos.history import History, Snapshot
+    from tests.support.chaos.history import Attempt, Call, History, Snapshot
 
 Invariant = Callable[["History"], Iterator[str]]
+
+_SAID: Final = {"SUCCEEDED": None, "FAILED": "UNLUCKY", "UNKNOWN": "HANDLER_RAISED"}
+"""The code that Orbit must have for each outcome that a function has noted."""
+_OF_FAULTS: Final = {"LEASE_LOST", "WORKER_STOPPED", "HANDLER_NOT_CALLED", OVERDUE}
+"""What a worker may report instead if a fault has hit it."""
 
 
 def nothing_lost(history: History) -> Iterator[str]:
@@ -196,6 +202,61 @@ def only_idempotent_tasks_run_again(history: History) -> Iterator[str]:
             yield f"{key} is not idempotent, but ran {count} times"
 
 
+def attempts_end_with_their_own_cause(history: History) -> Iterator[str]:
+    """With processes, each attempt ends by what its own function did, unless a fault has hit its own worker.
+
+    So no task needs a review because of its neighbour. And no fault explains a crash of a task that behaves.
+    """
+    for attempt, call, hit in history.attempts():
+        if not ended_by_itself(attempt, call):
+            vice = call and vice_of(call.key)
+            own = {_SAID[call.said]} if call and call.said else {vice.cause.code} if vice and vice.cause else set()
+            if not hit or {cause.code for cause in attempt.causes} - own - _OF_FAULTS:
+                yield f"{call or attempt.attempt_id} is {attempt.outcome} with {set(attempt.causes)}; hit: {hit}"
+
+
+def every_vice_has_struck(history: History) -> Iterator[str]:
+    """With processes, each way to misbehave has ended an attempt at least once."""
+    if history.children is not None:
+        struck = {vice_of(call.key) for one, call, _ in history.attempts() if call and ended_by_itself(one, call)}
+        yield from (f"no task {vice.act.__name__}" for vice in VICES if vice not in struck)
+
+
+def spoiled_children_get_no_task(history: History) -> Iterator[str]:
+    """A child whose task has hung or leaked is replaced."""
+    spoiled: dict[tuple[int, int], str] = {}
+    for call in history.calls if history.children is not None else ():
+        if (child := (call.worker, call.process)) in spoiled:
+            yield f"{call.key} ran in the child of {spoiled[child]}"
+        if vice_of(call.key) is not None:
+            spoiled[child] = call.key
+
+
+def no_attempt_outlives_its_lease(history: History) -> Iterator[str]:
+    """With processes, nothing of an attempt that has crashed or lost its lease still runs when the next one begins.
+
+    After a time limit, a task has some time to clean up.
+    """
+    for call in history.calls:
+        if not call.alone and not ((vice := vice_of(call.key)) and vice.hangs):
+            yield f"{call.key}: attempt {call.attempt_id} began while an earlier one was running"
+
+
+def nobody_survives_its_worker(history: History) -> Iterator[str]:
+    """The fork server, the children and their programs end with their worker, however it ends."""
+    if history.children is not None:
+        yield from history.children.survivors
+
+
+def ended_by_itself(attempt: Attempt, call: Call | None) -> bool:
+    """Whether Orbit has what the function did. Of a task that misbehaves, a late report may have the cause."""
+    if call is None:
+        return False
+    if (vice := vice_of(call.key)) is not None and vice.cause is not None:
+        return attempt.outcome in {"UNKNOWN", "LEASE_EXPIRED"} and vice.cause in attempt.causes
+    return attempt.outcome == call.said and {cause.code for cause in attempt.causes} == {_SAID[attempt.outcome]}
+
+
 INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
     {
         one.__name__: one
@@ -215,6 +276,11 @@ INVARIANTS: Final[Mapping[str, Invariant]] = MappingProxyType(
             committed_orders_have_their_tasks,
             other_orders_have_no_tasks,
             only_idempotent_tasks_run_again,
+            attempts_end_with_their_own_cause,
+            every_vice_has_struck,
+            spoiled_children_get_no_task,
+            no_attempt_outlives_its_lease,
+            nobody_survives_its_worker,
         )
     }
 )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType, SimpleNamespace
@@ -16,7 +16,7 @@ import pymysql
 from orbit.mysql.lane import Lane
 from receiver.restore.fence import Fence
 from tests.support.chaos import look
-from tests.support.chaos.world import RESTART_S
+from tests.support.chaos.world import NODES, RECEIVERS, RESTART_S
 from tests.support.database.dump import dump, events_in, restore
 from tests.support.database.lanes import PATIENT
 from toxiproxy import (
@@ -58,12 +58,14 @@ async def at_commit(make: Callable[[Planned], Fault], world: World, planned: Pla
 
 async def at_node_commit(make: Callable[[Planned], Fault], world: World, planned: Planned) -> None:
     """A fault between a node and its MySQL."""
-    await _of(world.proxies["platform"], planned).arm(make(planned)).wait(FIRE_S)
+    with world.hitting(lingers=True):
+        await _of(world.proxies["platform"], planned).arm(make(planned)).wait(FIRE_S)
 
 
 async def at_frame(make: Callable[[Planned], Fault], world: World, planned: Planned) -> None:
     """A fault of a WebSocket relay."""
-    await _of(world.relays, planned).arm(make(planned)).wait(FIRE_S)
+    with world.hitting(world.members_of(planned.target % NODES), lingers=True):
+        await _of(world.relays, planned).arm(make(planned)).wait(FIRE_S)
 
 
 async def kill_receiver(which: signal.Signals, world: World, planned: Planned) -> None:
@@ -71,8 +73,9 @@ async def kill_receiver(which: signal.Signals, world: World, planned: Planned) -
     member = _of(world.members, planned)
     async with member.busy:
         process = await member.consuming()
-        process.send(which)
-        code = await member.ended(process)
+        with world.hitting([planned.target % RECEIVERS]):
+            process.send(which)
+            code = await member.ended(process)
     assert code == (0 if which is signal.SIGTERM else -which), f"the receiver ended with {code}: {process.noise}"
 
 
@@ -86,8 +89,9 @@ async def kill_receiver_at_commit(
         # If every process died at its first COMMIT, nothing would ever be acknowledged.
         process = await member.storing()
         await proxy.arm(make(release)).wait(FIRE_S)
-        process.send(signal.SIGKILL)
-        code = await member.ended(process)
+        with world.hitting([planned.target % RECEIVERS]):
+            process.send(signal.SIGKILL)
+            code = await member.ended(process)
         release.set()
     assert code == -signal.SIGKILL, f"the receiver ended with {code}: {process.noise}"
 
@@ -97,7 +101,9 @@ async def pause_receiver(world: World, planned: Planned) -> None:
     member = _of(world.members, planned)
     async with member.busy:
         process = await member.consuming()
-        await _pause(process.pid, process.send, planned.lasts_s)
+        with world.hitting([planned.target % RECEIVERS]):
+            async with paused(process.pid, process.send):
+                await asyncio.sleep(planned.lasts_s)
 
 
 async def kill_node(world: World, planned: Planned) -> None:
@@ -117,7 +123,8 @@ async def pause_node(world: World, planned: Planned) -> None:
     number = planned.target % len(world.nodes)
     async with world.busy[f"node {number}"]:
         node = world.nodes[number]
-        await _pause(node.pid, node.send, planned.lasts_s)
+        async with paused(node.pid, node.send):
+            await asyncio.sleep(planned.lasts_s)
 
 
 async def kill_mysql(side: str, world: World, planned: Planned) -> None:
@@ -174,6 +181,12 @@ async def go_back(world: World, planned: Planned) -> None:
             await Fence(SimpleNamespace(scope=scope, handler=None)).resume(lane)
 
 
+async def of_platform(cause: Cause, world: World, planned: Planned) -> None:
+    """A fault of a node or its MySQL. It can reach every worker, because the nodes wait for each other's locks."""
+    with world.hitting(lingers=True):
+        await cause(world, planned)
+
+
 def _of(several: Sequence[T], planned: Planned) -> T:
     """The one that the plan has chosen."""
     return several[planned.target % len(several)]
@@ -187,13 +200,15 @@ async def _started(world: World, number: int) -> bool:
     return True
 
 
-async def _pause(pid: int, send: Callable[[signal.Signals], None], lasts_s: float) -> None:
+@asynccontextmanager
+async def paused(pid: int, send: Callable[[signal.Signals], None]) -> AsyncIterator[None]:
+    """The process stands still meanwhile."""
     send(signal.SIGSTOP)
     try:
         async with asyncio.timeout(FIRE_S):
             while _state(pid) != PAUSED:
                 await asyncio.sleep(0.01)
-        await asyncio.sleep(lasts_s)
+        yield
     finally:
         send(signal.SIGCONT)
 
@@ -251,14 +266,14 @@ CATALOGUE: Final[Mapping[str, Cause]] = MappingProxyType(
         "kill a receiver before the OK of its COMMIT arrives": partial(kill_receiver_at_commit, DelayCommitOk),
         "end a receiver": partial(kill_receiver, signal.SIGTERM),
         "pause a receiver": pause_receiver,
-        "kill a node": kill_node,
-        "pause a node": pause_node,
+        "kill a node": partial(of_platform, kill_node),
+        "pause a node": partial(of_platform, pause_node),
         "kill the receivers' MySQL": partial(kill_mysql, "receiver"),
         "kill the receivers' MySQL at a COMMIT": partial(kill_mysql_at_commit, "receiver"),
         "pause the receivers' MySQL": partial(pause_mysql, "receiver"),
         "the receiver's database goes back to an earlier state": go_back,
-        "kill the platform's MySQL": partial(kill_mysql, "platform"),
-        "kill the platform's MySQL at a COMMIT": partial(kill_mysql_at_commit, "platform"),
-        "pause the platform's MySQL": partial(pause_mysql, "platform"),
+        "kill the platform's MySQL": partial(of_platform, partial(kill_mysql, "platform")),
+        "kill the platform's MySQL at a COMMIT": partial(of_platform, partial(kill_mysql_at_commit, "platform")),
+        "pause the platform's MySQL": partial(of_platform, partial(pause_mysql, "platform")),
     }
 )

@@ -52,11 +52,60 @@ class Told(NamedTuple):
 
 
 class Call(NamedTuple):
-    """One call of a task's function. `said` is its outcome, or None if the call was cut off."""
+    """One call of a task's function. `said` is its outcome, or None if the call was cut off.
+
+    `process` has run it for `worker`. `alone` is false if something of an earlier attempt was still running.
+    """
 
     key: str
     attempt_id: str
     said: str | None
+    worker: int = 0
+    process: int = 0
+    alone: bool = True
+
+
+class Cause(NamedTuple):
+    """What a report says about the end of an attempt. A success has no code."""
+
+    code: str | None
+    exception: str | None = None
+    line: str | None = None
+
+
+class Attempt(NamedTuple):
+    """A started attempt as the platform has it. `causes` are those of its reports, late ones included."""
+
+    attempt_id: str
+    outcome: str
+    causes: frozenset[Cause]
+    began_at: float
+    ended_at: float
+
+
+class Hit(NamedTuple):
+    """The workers that a fault can have disturbed, and when. Like those of an attempt, the times are `time.time()`."""
+
+    workers: frozenset[int]
+    began_at: float
+    ended_at: float
+
+
+class Children(NamedTuple):
+    """What only a run with processes has. `survivors` has a sentence for each process that has outlived its worker."""
+
+    attempts: Sequence[Attempt] = ()
+    hits: Sequence[Hit] = ()
+    survivors: Sequence[str] = ()
+
+    def was_hit(self, attempt: Attempt, call: Call | None) -> bool:
+        """Whether a fault has reached the attempt's worker meanwhile. Without a call, it can be any worker."""
+        return any(
+            (call is None or call.worker in hit.workers)
+            and hit.began_at <= attempt.ended_at
+            and attempt.began_at <= hit.ended_at
+            for hit in self.hits
+        )
 
 
 class Orders(NamedTuple):
@@ -89,6 +138,7 @@ class History:
     taken_back: Mapping[str, int] = field(default_factory=dict)
     orders: Orders = field(default_factory=Orders)
     calls: Sequence[Call] = ()
+    children: Children | None = None
     _parsed: dict[str, Event] = field(default_factory=dict, repr=False)
 
     @property
@@ -102,6 +152,14 @@ class History:
         if found is None:
             found = self._parsed[text] = Event.parse(text.encode())
         return found
+
+    def attempts(self) -> list[tuple[Attempt, Call | None, bool]]:
+        """Each started attempt of a run with processes, its call, and whether a fault has hit its worker."""
+        if (children := self.children) is None:
+            return []
+        calls = {call.attempt_id: call for call in self.calls}
+        pairs = ((attempt, calls.get(attempt.attempt_id)) for attempt in children.attempts)
+        return [(attempt, call, children.was_hit(attempt, call)) for attempt, call in pairs]
 
     def in_doubt(self) -> set[str]:
         """The events for which some COMMIT got no answer."""

@@ -5,6 +5,8 @@ HANDLERS = ("chaos.async", "chaos.sync")
 NOBODY = "chaos.nobody"
 """A handler that no worker has. Its tasks are cancelled."""
 FIRST, SECOND = "order-", "ship-"
+HOSTAGE = "hostage-"
+"""Begins the key of an idempotent task that belongs to a fault, not to an order."""
 
 
 def first_task(number):
@@ -21,6 +23,8 @@ def second_tasks(event):
 
 def is_idempotent(key):
     """Whether the application has allowed this task of an order to run again after an unknown effect."""
+    if key.startswith(HOSTAGE):
+        return True
     make = first_task if key.startswith(FIRST) else _second_task
     return make(int(key.rpartition("-")[2]))["idempotent"]
 

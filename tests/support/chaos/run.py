@@ -5,25 +5,28 @@ from __future__ import annotations
 import asyncio
 import random
 import signal
+from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import pymysql
-from msgspec import Raw
+from msgspec import UNSET, Raw
 from sqlalchemy.exc import DBAPIError
 
 from orbit.protocol.http.tasks import Resolution, ResolveTask, TaskState
 from orbit.sdk import OrbitClient
-from tests.support.chaos import look, shop
-from tests.support.chaos.checker import violations
+from tests.support.chaos import hostages, look, shop
+from tests.support.chaos.checker import ended_by_itself, violations
 from tests.support.chaos.faults import CATALOGUE
-from tests.support.chaos.history import History, Snapshot, connections_of
+from tests.support.chaos.history import Children, History, Snapshot, connections_of
+from tests.support.chaos.locks import Families
 from tests.support.chaos.orders import NOBODY
 from tests.support.chaos.schedule import Planned, plan
-from tests.support.chaos.work import Handlers, account, expected, persist, submit
+from tests.support.chaos.vices import VICES, vice_of
+from tests.support.chaos.work import Handlers, account, attempt_of, calls_in, expected, persist, submit
 from tests.support.chaos.world import IMPATIENT, World
-from tests.support.processes.waiting import wait_until
+from tests.support.processes.waiting import until, wait_until
 from tests.support.sdk.runners import running
 from toxiproxy import UnfiredFault, UnrecognisedTraffic
 
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
     from typing import Never
+
+    from orbit.protocol.http.history import AttemptRecord
 
 PAUSE_S: Final = 0.2
 """Between two orders."""
@@ -93,7 +98,22 @@ class Run:
             "calls_cut_off": sum(call.said is None for call in history.calls),
             "ran_twice": len(wrong.get("only_idempotent_tasks_run_again", ())),
         }
+        if history.children is not None:
+            facts |= _facts_of_children(history, history.children)
         return " ".join(f"{name}={value}" for name, value in facts.items())
+
+
+def _facts_of_children(history: History, children: Children) -> dict[str, int]:
+    attempts, calls = history.attempts(), history.calls
+    return {
+        "children": len({(call.worker, call.process) for call in calls}),
+        "unruly_tasks": len({call.key for call in calls if vice_of(call.key)}),
+        **Counter(vice.act.__name__ for call in calls if (vice := vice_of(call.key))),
+        "attempts_not_hit": sum(not hit for _, _, hit in attempts),
+        "ended_by_a_fault": sum(not ended_by_itself(attempt, call) for attempt, call, _ in attempts),
+        "overlaps": sum(not call.alone for call in calls),
+        "survivors": len(children.survivors),
+    }
 
 
 async def chaos(
@@ -107,13 +127,19 @@ async def chaos(
     handler: str = "orm",
 ) -> Run:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
-    run = Run(plan(seed, seconds, [name for name in CATALOGUE if only in name]), say, least_tasks)
+    planned = plan(seed, seconds, [name for name in CATALOGUE if only in name])
+    if handler == "processes":
+        planned += plan(seed, seconds, [name for name in hostages.CATALOGUE if only in name], hostages.EVERY_S)
+    if not planned:
+        raise ValueError(f"no fault of this run has {only!r} in its name")
+    run = Run(sorted(planned), say, least_tasks)
     say(f"seed {seed}, {len(run.planned)} faults planned:")
     for one in run.planned:
         say(f"  {one}")
     world = World(folder, handler)
+    families = Families(folder) if handler == "processes" else None
     try:
-        await _everything(run, Handlers(random.Random(seed), world.calls_file), world)
+        await _everything(run, Handlers(random.Random(seed), world.calls_file), world, families)
     except (UnfiredFault, UnrecognisedTraffic) as error:
         # The proxies say this at their end.
         if run.history is None:
@@ -122,8 +148,10 @@ async def chaos(
     return run
 
 
-async def _everything(run: Run, handlers: Handlers, world: World) -> None:
+async def _everything(run: Run, handlers: Handlers, world: World, families: Families | None) -> None:
     async with AsyncExitStack() as stack:
+        if families is not None:
+            stack.push_async_callback(_end, asyncio.create_task(_watch(families)))
         await stack.enter_async_context(world)
         direct = [
             await stack.enter_async_context(OrbitClient(node.base_url, world.credentials)) for node in world.nodes
@@ -133,17 +161,20 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
         ]
         async with AsyncExitStack() as workers:
             # The processes of `receiver work` are the only workers, so that their faults hit running tasks.
-            for relay in world.relays if world.command == "consume" else ():
+            for relay in world.relays if world.command == ("consume",) else ():
                 client = OrbitClient(relay.url, world.credentials, limits=IMPATIENT)
                 await workers.enter_async_context(client)
                 await workers.enter_async_context(running(handlers.runner(), client, stop_s=10.0, alone=False))
             looking = asyncio.create_task(_look(run, world))
             reviewing = asyncio.create_task(_review(run, producers[0]))
             producing = [asyncio.create_task(_order(run, world)), asyncio.create_task(_cancel(run, producers[1]))]
+            if families is not None:
+                await _calm(run, world)
             await asyncio.gather(*(_cause(run, world, one) for one in run.planned))
             run.say("all faults are over; waiting until everything has come to rest")
             run.over = True
             await asyncio.gather(*producing)
+            run.tasks += world.hostages
             await _drain(run, world)
             await _end(looking, reviewing)
         await _stop(run, world)
@@ -151,6 +182,13 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
         run.snapshots.append(await _snapshot(world))
         orders = await asyncio.to_thread(look.orders, world.receiver_dsn, world.platform_dsn, world.orders_taken_back)
         run.tasks += orders.tasks
+        attempts = {task_id: (await direct[0].list_attempts(task_id)).attempts for task_id in run.tasks}
+        children = None
+        if families is not None:
+            await until(families.look)
+            records = [one for of_task in attempts.values() for one in of_task]
+            started = [attempt_of(one) for one in records if UNSET not in (one.started_at, one.ended_at)]
+            children = Children(started, world.hits(), families.survivors)
         run.history = History(
             orders=orders,
             sent=await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id),
@@ -160,10 +198,11 @@ async def _everything(run: Run, handlers: Handlers, world: World) -> None:
             ended=await asyncio.to_thread(look.ended, world.platform_dsn, world.queue_id),
             accepted=frozenset(run.tasks),
             connections=[one for proxy in world.proxies["receiver"] for one in connections_of(proxy)],
-            calls=handlers.calls(),
+            calls=calls_in(world.calls_file),
+            children=children,
         )
         run.violations |= violations(run.history)
-        await _account(run, direct[0], handlers)
+        await _account(run, direct[0], attempts)
 
 
 async def _end(*tasks: asyncio.Task[Never]) -> None:
@@ -176,10 +215,25 @@ async def _end(*tasks: asyncio.Task[Never]) -> None:
             await task
 
 
+async def _calm(run: Run, world: World) -> None:
+    """Wait until tasks have misbehaved in every way. Later, there is nearly always some fault to excuse an attempt."""
+    with suppress(TimeoutError):  # the checker says which is missing
+        async with asyncio.timeout(DRAIN_S):
+            while not {vice_of(call.key) for call in calls_in(world.calls_file)} >= set(VICES):
+                await asyncio.sleep(PAUSE_S)
+    run.say("tasks have misbehaved in every way; the faults begin")
+
+
+async def _watch(families: Families) -> Never:
+    while True:
+        families.look()
+        await asyncio.sleep(PAUSE_S)
+
+
 async def _cause(run: Run, world: World, planned: Planned) -> None:
     await asyncio.sleep(planned.at_s)
     try:
-        await CATALOGUE[planned.name](world, planned)
+        await {**CATALOGUE, **hostages.CATALOGUE}[planned.name](world, planned)
     except (AssertionError, TimeoutError) as error:
         run.say(f"NOT FIRED: {planned.name}: {error}")
     else:
@@ -277,11 +331,11 @@ async def _stop(run: Run, world: World) -> None:
         run.violations["nothing_left_open"] = left
 
 
-async def _account(run: Run, client: OrbitClient, handlers: Handlers) -> None:
+async def _account(run: Run, client: OrbitClient, attempts: dict[str, list[AttemptRecord]]) -> None:
     """Check the calls of the workers against the platform's attempts."""
-    attempts = {task_id: (await client.list_attempts(task_id)).attempts for task_id in run.tasks}
+    assert run.history is not None
     try:
-        account(handlers.calls(), [one for of_task in attempts.values() for one in of_task])
+        account(run.history.calls, [one for of_task in attempts.values() for one in of_task])
         for task_id, of_task in attempts.items():
             found = await client.get_task(task_id)
             state = TaskState.NEEDS_REVIEW if task_id in run.reviewed else found.state

@@ -24,14 +24,14 @@ class Planned(NamedTuple):
         return f"{self.at_s:5.1f} s  {self.name} ({self.target}, {self.lasts_s:.1f} s)"
 
 
-def plan(seed: int, seconds: float, catalogue: Sequence[str]) -> list[Planned]:
+def plan(seed: int, seconds: float, catalogue: Sequence[str], every_s: float = EVERY_S) -> list[Planned]:
     """Plan one fault every few seconds. None comes again before all others have had their turn."""
     dice = random.Random(seed)
     planned: list[Planned] = []
     names: list[str] = []
-    for number in range(max(1, round((seconds - FIRST_S) / EVERY_S))):
+    for number in range(max(1, round((seconds - FIRST_S) / every_s)) if catalogue else 0):
         if not names:
             names = dice.sample(sorted(catalogue), len(catalogue))
-        at_s = FIRST_S + EVERY_S * (number + dice.random())
+        at_s = FIRST_S + every_s * (number + dice.random())
         planned.append(Planned(at_s, names.pop(), dice.randrange(6), 0.5 + 2.5 * dice.random()))
     return planned

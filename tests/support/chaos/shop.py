@@ -14,6 +14,7 @@ HANDLERS = {
     "batch": {"RECEIVER_HANDLER": f"{__name__}:batches"},
     "django": {"DJANGO_SETTINGS_MODULE": "tests.support.django_site.settings"},
     "app": {"RECEIVER_HANDLER": "tests.support.chaos.app:app"},
+    "processes": {"RECEIVER_HANDLER": "tests.support.chaos.unruly_app:app"},
 }
 """The receivers' variables for each kind of handler."""
 

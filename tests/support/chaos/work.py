@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import UNSET, Raw
@@ -13,7 +16,7 @@ from orbit.protocol.http.tasks import RecoverySafety, RetryPolicy, SubmitTask, T
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, TaskContext, TransportError, WorkerFailure, WorkerRunner
 from orbit.sdk.session.supervise import Timing
-from tests.support.chaos.history import Call
+from tests.support.chaos.history import Attempt, Call, Cause
 from tests.support.chaos.orders import ATTEMPTS, HANDLERS
 from tests.support.platform.clients import task
 
@@ -34,6 +37,7 @@ class Handlers:
 
     dice: random.Random
     file: Path
+    worker: int = field(default_factory=os.getpid)
 
     def runner(self) -> WorkerRunner:
         """A worker for both handlers, one in the event loop and one in threads."""
@@ -42,20 +46,18 @@ class Handlers:
             runner.handler(name, version="v1", payload_version="v1")(function)
         return runner
 
-    def calls(self) -> list[Call]:
-        """The calls of all processes that have used the file."""
-        lines = [line.split() for line in self.file.read_text().splitlines()] if self.file.exists() else []
-        said = {attempt_id: word for word, attempt_id, _ in lines if word != "began"}
-        return [Call(key, attempt_id, said.get(attempt_id)) for word, attempt_id, key in lines if word == "began"]
-
-    def note(self, context: TaskContext, word: str) -> None:
+    def note(self, context: TaskContext, word: str, *more: object) -> None:
         """Append a line with one write, so that the lines of several processes do not mix."""
         with self.file.open("ab", buffering=0) as file:
-            file.write(f"{word} {context.attempt_id} {context.key}\n".encode())
+            file.write(f"{json.dumps([word, context.attempt_id, context.key, *more])}\n".encode())
 
-    def begin(self, context: TaskContext) -> float:
-        self.note(context, "began")
+    def begin(self, context: TaskContext, *, alone: bool = True) -> float:
+        self.note(context, "began", self.worker, os.getpid(), alone)
         return self.dice.random()
+
+    @staticmethod
+    def duration_s(long: bool, luck: float) -> float:
+        return LONG_S if long or luck > 0.9 else luck * 0.2
 
     def end(self, context: TaskContext, luck: float) -> str:
         """Fail now and then, raise now and then."""
@@ -70,16 +72,26 @@ class Handlers:
 
     async def in_loop(self, payload: bool, context: TaskContext) -> str:
         luck = self.begin(context)
-        await asyncio.sleep(LONG_S if payload or luck > 0.9 else luck * 0.2)
+        await asyncio.sleep(self.duration_s(payload, luck))
         return self.end(context, luck)
 
     def in_thread(self, payload: bool, context: TaskContext) -> str:
         luck = self.begin(context)
-        context.cancelled.wait(LONG_S if payload or luck > 0.9 else luck * 0.2)
+        context.cancelled.wait(self.duration_s(payload, luck))
         return self.end(context, luck)
 
 
-async def submit(client: OrbitClient, number: int, *, long: bool = False, handler: str | None = None) -> str:
+def calls_in(file: Path) -> list[Call]:
+    """The calls of all processes that have used the file, in the order in which they began."""
+    whole = file.read_text().split("\n")[:-1] if file.exists() else []
+    lines = [json.loads(line) for line in whole]
+    said = {attempt_id: word for word, attempt_id, *_ in lines if word != "began"}
+    return [Call(key, one, said.get(one), *more) for word, one, key, *more in lines if word == "began"]
+
+
+async def submit(
+    client: OrbitClient, number: int, *, long: bool = False, handler: str | None = None, key: str | None = None
+) -> str:
     """Submit a task until the platform has it; every other one may be tried again after an unknown effect."""
     content: SubmitTask = task(
         client,
@@ -88,7 +100,7 @@ async def submit(client: OrbitClient, number: int, *, long: bool = False, handle
         recovery_safety=(RecoverySafety.IDEMPOTENT, RecoverySafety.RECONCILE_ONLY)[number // 2 % 2],
         retry=RetryPolicy(max_attempts=ATTEMPTS, initial_delay_ms=50, max_delay_ms=200, attempt_timeout_ms=60_000),
     )
-    key = new_id()
+    key = key or new_id()
     accepted: TaskAccepted = await persist(lambda: client.submit_task(key, content))
     return accepted.task.task_id
 
@@ -103,6 +115,16 @@ async def persist(call: Any) -> Any:
                 if not error.temporary:
                     raise
             await asyncio.sleep(0.05)
+
+
+def attempt_of(record: AttemptRecord) -> Attempt:
+    """What the checker needs of an attempt that has started and ended."""
+    causes = set()
+    for report in record.evidence if record.outcome == "LEASE_EXPIRED" else (record, *record.evidence):
+        said = json.loads(bytes(report.result)) if report.outcome == "UNKNOWN" and report.result is not UNSET else {}
+        causes.add(Cause(report.error_code or None, said.get("exception"), said.get("line")))
+    began_at, ended_at = (datetime.fromisoformat(one).timestamp() for one in (record.leased_at, record.ended_at))
+    return Attempt(record.attempt_id, record.outcome, frozenset(causes), began_at, ended_at)
 
 
 def expected(found: Task, attempts: list[AttemptRecord]) -> TaskState:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import time
 from collections import Counter
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -19,7 +20,8 @@ from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient
 from orbit.server.records.migrate import migrate
 from receiver.setup.install import init
 from tests.support.chaos import shop
-from tests.support.chaos.history import Told
+from tests.support.chaos.history import Hit, Told
+from tests.support.chaos.vices import MOST_MB
 from tests.support.chaos.work import CALLS_VARIABLE
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.clients import subscribe
@@ -28,7 +30,7 @@ from tests.support.receiver.process import ReceiverProcess, message, receiver_va
 from toxiproxy import FrameRelay, MySQLProxy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from typing import Self
 
     from orbit.mysql.dsn import DSN
@@ -50,14 +52,18 @@ cli.Limits = partial(Limits, task_lease_s={TASK_LEASE_S}, session_s=12.0, delive
 main.main()
 """
 IMPATIENT: Final = Limits(task_lease_s=TASK_LEASE_S, control_s=3.0, heartbeat_s=1.0)
+LINGER_S: Final = 12.0
+"""After a fault between a worker and its tasks' rows, a connection can be of no use for as long as a session lasts."""
+COMMANDS: Final = {"app": ("work",), "processes": ("work", "--processes", "--max-memory-per-child", f"{MOST_MB}M")}
+"""For each kind of handler that is not run by `receiver consume`."""
 
 
 class Member:
     """A receiver that is started again whenever it ends, as a service manager does."""
 
-    def __init__(self, command: str, variables: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], variables: Mapping[str, str]) -> None:
         self._command = command
-        self.started = message("working" if command == "work" else "consuming")
+        self.started = message("working" if command[0] == "work" else "consuming")
         """Matches the line that ends a start. Before it, a process may give up because a server is away."""
         self._variables = variables
         self._stopping = False
@@ -70,7 +76,7 @@ class Member:
     async def run(self) -> None:
         """Keep it running until `stop`."""
         while not self._stopping:
-            async with ReceiverProcess(self._command, variables=self._variables) as process:
+            async with ReceiverProcess(*self._command, variables=self._variables) as process:
                 self.process = process
                 code, _ = await process.ended(float("inf"))
                 self.runs.append((process, code))
@@ -106,12 +112,16 @@ class Member:
         """Do not start it again."""
         self._stopping = True
 
-    def log(self) -> list[dict[str, Any]]:
-        """The lines of all its processes."""
+    def processes(self) -> list[ReceiverProcess]:
+        """All that it has started."""
         processes = [one for one, _ in self.runs]
         if self.process is not None and self.process not in processes:
             processes.append(self.process)
-        return [line for process in processes for line in process.log]
+        return processes
+
+    def log(self) -> list[dict[str, Any]]:
+        """The lines of all its processes."""
+        return [line for process in self.processes() for line in process.log]
 
 
 class World:
@@ -120,7 +130,7 @@ class World:
     def __init__(self, folder: Path, handler: str = "orm") -> None:
         self._handler = handler
         self._folder = folder
-        self.command = "work" if handler == "app" else "consume"
+        self.command = COMMANDS.get(handler, ("consume",))
         self.calls_file = folder / "calls.log"
         self._stack = AsyncExitStack()
         self.nodes: list[NodeProcess] = []
@@ -130,6 +140,9 @@ class World:
         """One for each node and each receiver, in front of the MySQL of its side."""
         self.taken_back: Counter[str] = Counter()
         self.orders_taken_back: set[int] = set()
+        self.hostages: list[str] = []
+        """The ids of the tasks that faults have submitted."""
+        self._hits: list[tuple[frozenset[int], float, float]] = []
         self.busy = {name: asyncio.Lock() for name in ("node 0", "node 1", "platform", "receiver")}
 
     async def __aenter__(self) -> Self:
@@ -200,6 +213,28 @@ class World:
         control = self.servers[side].control
         assert control is not None
         return control
+
+    def members_of(self, node: int) -> range:
+        """The numbers of the members that connect to this node."""
+        return range(node, RECEIVERS, NODES)
+
+    def member_numbers(self) -> dict[int, int]:
+        """The number of the member of each receiver, by process id."""
+        return {one.pid: number for number, member in enumerate(self.members) for one in member.processes()}
+
+    @contextmanager
+    def hitting(self, members: Iterable[int] = range(RECEIVERS), *, lingers: bool = False) -> Iterator[None]:
+        """Note that the workers of these members can lose their leases meanwhile."""
+        began_at = time.time()
+        try:
+            yield
+        finally:
+            self._hits.append((frozenset(members), began_at, time.time() + lingers * LINGER_S))
+
+    def hits(self) -> list[Hit]:
+        """What `hitting` has noted."""
+        numbers = self.member_numbers()
+        return [Hit(frozenset(pid for pid in numbers if numbers[pid] in hit), *times) for hit, *times in self._hits]
 
     def save_logs(self) -> None:
         """Write all logs into the folder."""
