@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
+from orbit.mysql.errors import Stage
 from orbit.protocol.json.values import new_id
 from orbit.server.decide import dispatch
 from orbit.server.records import attempts as attempt_sql
@@ -24,11 +26,11 @@ from orbit.server.services.workers.search import Search
 from orbit.server.services.workers.situation import situation_of
 
 if TYPE_CHECKING:
-    from orbit.mysql.errors import Stage
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
+    from orbit.server.decide.backlog import Backlog, Overview
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
@@ -58,10 +60,11 @@ class Inquiry:
 
     def __init__(self, platform: Platform, sessions: Sequence[Session], count: int) -> None:
         self._platform = platform
-        self._sessions = sessions
         self._count = count
-        alike = {one.backlog: one for one in sessions}
-        self._searches = {backlog: Search(platform.limits, one, count) for backlog, one in alike.items()}
+        self._alike: dict[Backlog, list[Session]] = {}
+        for one in sessions:
+            self._alike.setdefault(one.backlog, []).append(one)
+        self._searches = {backlog: Search(platform.limits, alike, count) for backlog, alike in self._alike.items()}
         self.questions: list[Asked] = []
         if sessions:
             self.questions.append(
@@ -87,9 +90,8 @@ class Inquiry:
             own, at = answers[at : at + len(search.questions)], at + len(search.questions)
             sessions = [
                 (one, situation.after(started=started, ended=ended))
-                for one in self._sessions
-                if one.backlog is backlog
-                and (situation := situation_of(self._platform, one, answers[0].rows)) is not None
+                for one in self._alike[backlog]
+                if (situation := situation_of(self._platform, one, answers[0].rows)) is not None
                 and not situation.limited
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
@@ -108,13 +110,21 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
     for one, batch, room in zip(claims, batches, rooms, strict=True):
         permitted = await _permitted(tx, ledger.queue_id, one.rows)
         given = [await lease(ledger, platform, one.session, row, permit) for row, permit in permitted]
+        if (overview := one.session.backlog.overview) is not None:
+            tx.when_over(partial(_move_on, overview, [row["task_id"] for row, _ in permitted]))
         then = Next.LATER
-        if given and (len(one.found.task_ids) > batch or not one.found.whole):
+        missed = one.session.contention.missed = one.found.cut and len(one.rows) < room
+        if missed or (given and (len(one.found.task_ids) > batch or not one.found.whole)):
             then = Next.AT_ONCE
         elif room and one.found.task_ids and not given:
             then = Next.SOON
         results.append(Claimed(given or (), then, full=batch == 0))
     return results
+
+
+def _move_on(overview: Overview, task_ids: Sequence[str], stage: Stage) -> None:
+    if stage is Stage.COMMITTED:
+        overview.taken(task_ids)
 
 
 def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
