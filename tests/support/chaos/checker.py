@@ -233,12 +233,9 @@ def spoiled_children_get_no_task(history: History) -> Iterator[str]:
 
 
 def no_attempt_outlives_its_lease(history: History) -> Iterator[str]:
-    """With processes, nothing of an attempt that has crashed or lost its lease still runs when the next one begins.
-
-    After a time limit, a task has some time to clean up.
-    """
+    """With processes, nothing of an attempt still runs when the next begins, also after a time limit or a crash."""
     for call in history.calls:
-        if not call.alone and not ((vice := vice_of(call.key)) and vice.hangs):
+        if not call.alone:
             yield f"{call.key}: attempt {call.attempt_id} began while an earlier one was running"
 
 

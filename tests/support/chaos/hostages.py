@@ -65,8 +65,9 @@ async def _try(strike: Strike, world: World, client: OrbitClient, *, holds_gil: 
         if [one.attempt_id for one in attempts] != [first.attempt_id]:
             return False
         number = world.member_numbers()[first.worker]
-        for one in held[:number] + held[number + 1 :]:
-            await one.aclose()
+        for other, one in enumerate(held):
+            if other not in world.members_of(number % NODES):  # those that are cut off with it cannot drain either
+                await one.aclose()
         async with strike(world, number, await world.members[number].consuming()):
             return await called(2)
 

@@ -23,19 +23,20 @@ def _run(payload: bool, context: TaskContext) -> str:
         luck = _handlers.begin(context, alone=alone)
         vice = vices.vice_of(context.key)
         if context.key.startswith(HOSTAGE) and context.attempt_number == 1:
-            _start_program(lock)
+            _start_program(lock, apart=True)
             (vices.holds_gil if payload else vices.receives)()
         elif vice is not None:
             if vice.cause is not None:
-                _start_program(lock)
+                _start_program(lock, apart=vice.hangs)
             vice.act()
         context.cancelled.wait(_handlers.duration_s(payload, luck))
         return _handlers.end(context, luck)
 
 
-def _start_program(lock):
-    """As long as this grandchild lives, its attempt counts as running."""
-    subprocess.Popen(["sleep", "600"], pass_fds=(lock, _family), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+def _start_program(lock, *, apart):
+    """As long as this grandchild lives, its attempt counts as running. It can leave the child's process group."""
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    subprocess.Popen(["sleep", "600"], pass_fds=(lock, _family), start_new_session=apart, **quiet)
 
 
 first, second = (app.task(name)(_run) for name in HANDLERS)
