@@ -10,6 +10,7 @@ import signal
 import socket
 import struct
 import sys
+import time
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -31,6 +32,8 @@ INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
 _REQUEST: Final = struct.Struct("i")
 """The slot that needs a child, or `_LOOK`."""
 _LOOK: Final = -1
+_LAST_S: Final = 1.0
+"""How long the server waits at its end. It may not kill a program of another user, and one can hang in the kernel."""
 
 
 class Links(NamedTuple):
@@ -181,10 +184,18 @@ class _Server:
         except (EOFError, ConnectionError):
             pass
         finally:
-            for group in {*self._slots, *groups_below(os.getpid())}:
-                kill_group(group)
-            for pid in self._slots:
-                os.waitpid(pid, 0)
+            self._kill_all()
+
+    def _kill_all(self) -> None:
+        """Kill until nothing is left, because a look can miss a program whose parent is just ending."""
+        until = lease_clock.now() + _LAST_S
+        with suppress(ChildProcessError):
+            while lease_clock.now() < until:
+                for group in {*self._slots, *groups_below(os.getpid())}:
+                    kill_group(group)
+                while pid := os.waitpid(-1, os.WNOHANG)[0]:
+                    self._slots.pop(pid, None)
+                time.sleep(0.002)
 
     def _prepare(self) -> None:
         # The worker decides what a signal means, also if a terminal or a supervisor sends it to all its processes.
