@@ -49,7 +49,7 @@ def structs(modules):
     for module in map(importlib.import_module, modules):
         own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
         for name in getattr(module, "__all__", own):
-            value = getattr(module, name)
+            value = getattr(module, name, None)  # `__all__` can name a submodule that is not imported yet
             if isinstance(value, type) and issubclass(value, msgspec.Struct) and not name.startswith("_"):
                 found[f"{module.__name__}.{name}"] = {one.name: one.required for one in msgspec.structs.fields(value)}
     return found
