@@ -18,7 +18,7 @@ VERSION = "1.4.0.post1"
 
 _RECEIVER = "tests/integration/receiver"
 CHOSEN = {
-    "tests/faults/commit/test_store.py": "RST-0 or under_eight or never_reached or is_held or held_longer",
+    "tests/faults/commit/test_store.py": "rst-0 or under_eight or never_reached or is_held or held_longer",
     f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
     f"{_RECEIVER}/setup/test_probe.py": "no_answer",
     f"{_RECEIVER}/quarantine/test_rows.py": "refused_again or stays_discarded",
@@ -27,6 +27,7 @@ CHOSEN = {
     f"{_RECEIVER}/test_handler_failures.py": "keeps_no_locks",
     f"{_RECEIVER}/outbox/test_statement.py": "any_session or last_row or TRADITIONAL or commits_with_its_event",
     f"{_RECEIVER}/outbox/test_relay.py": "share_a_backlog or open_transactions",
+    f"{_RECEIVER}/app/test_keys.py": "whatever_the_options or order_of_members or payload_is_refused",
     f"{_RECEIVER}/commands/test_outbox.py": "until_it_is_retried",
     f"{_RECEIVER}/test_demo.py": "every_printed_field",
     f"{_RECEIVER}/check_oceanbase.py": "test",
