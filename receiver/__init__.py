@@ -8,6 +8,7 @@ observe/            metrics, problems and the page
 repair/             reprocess, verify and prune
 restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
+celery/             the transport for Celery, whose tasks an App then runs
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
 outbox/             the tasks that an application commits, and the relay that submits them

@@ -6,6 +6,7 @@ The messages name the variable, but not its value.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,17 +21,18 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
-from orbit.sdk.usercode.named import is_named
+from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
+from receiver.handler.function import as_handler, is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
 from receiver.inbox import names
+from receiver.inbox.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 
 DEFAULT_NAME: Final = names.DEFAULT_NAME
@@ -190,7 +192,7 @@ def from_arguments(
 
 def check_handler(handler: OnResult) -> OnResult:
     """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be a handler."""
-    if problem := unsuitable(handler):
+    if problem := unsuitable(handler := as_handler(handler)):
         raise InvalidConfiguration(f"handler: {problem}")
     if isinstance(handler, Router):
         handler.discover()
@@ -245,6 +247,9 @@ def _url(variables: Mapping[str, str]) -> str:
 
 def _handler(variables: Mapping[str, str]) -> OnResult | None:
     name = Environment(variables).optional(VARIABLE)
+    with suppress(NotFound):
+        if name and (app := as_handler(found := load_named(name))) is not found:
+            return check_handler(app)
     return None if name is None else load_handler(name)
 
 
@@ -254,7 +259,9 @@ def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
     `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
     """
     own = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix("__main__")
-    names = (name for name in (Environment(variables).optional(VARIABLE), own) if name and is_named(handler, name))
+    names = (
+        name for name in (Environment(variables).optional(VARIABLE), own) if name and is_handler_named(handler, name)
+    )
     return "" if handler is None else next(names, UNNAMED)
 
 

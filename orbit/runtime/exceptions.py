@@ -29,6 +29,8 @@ _INSTALLED: Final = tuple(
     # An environment can also use the packages of another one, or of the system.
     | {f"{folder}/" for folder in sys.path if Path(folder).name in ("site-packages", "dist-packages")}
 )
+_CALLERS: Final = (*_PROJECT, *(f"{folder}{name}/" for folder in _INSTALLED for name in ("celery", "sentry_sdk")))
+"""The packages that call a task on its way from a worker."""
 _STANDARD: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("stdlib", "platstdlib")})
 _LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTALLED, *_STANDARD)
 """How the names of files begin that users do not write themselves, if their program is not installed as a package."""
@@ -105,7 +107,7 @@ def line_among(lines: list[str]) -> str:
 def _installed(lines: list[str]) -> list[str]:
     """Return the lines of an installed program: those in the file with the first function that was called."""
     for line in lines:
-        if line.startswith(_INSTALLED) and not line.startswith(_PROJECT):
+        if line.startswith(_INSTALLED) and not line.startswith(_CALLERS):
             file = line.rpartition(":")[0]
             return [one for one in lines if one.rpartition(":")[0] == file]
     return []

@@ -2,6 +2,7 @@
 
 definition    `App`
 task          one of its tasks
+exactly_once  a task whose body runs as its result function
 options       a task's defaults and its schedule
 queues        the names by which a process chooses its tasks
 retries       the exceptions of `retry_on`

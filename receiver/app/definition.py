@@ -18,22 +18,26 @@ import typing
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from orbit.protocol.worker.frames import CAPABILITIES_MAX
+from orbit.runtime.extras import load
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
+from receiver.app import exactly_once
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
-from receiver.handler.router import Router
+from receiver.handler.router import NoRoute, Router
 from receiver.inbox.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
     from enum import Enum
 
+    from orbit.protocol.events.event import Event
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
     from orbit.sdk.runner.handlers import RegisteredHandler
+    from receiver.handler.function import Function
     from receiver.outbox.request import Options
 
 __all__ = ["App", "Task", "TaskOptions"]
@@ -93,6 +97,9 @@ class App(Router, WorkerRunner):
         self._queues: tuple[str, ...] | None = None
         self._queue_of: dict[Capability, str] = {}
         self._registry.wanted = self._takes
+        self._bodies: dict[tuple[str | None, str], Function] = {}
+        self.celery: Any = None
+        """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
 
     @property
     def concurrency(self) -> int:
@@ -118,8 +125,18 @@ class App(Router, WorkerRunner):
     def taken(self) -> Mapping[Capability, RegisteredHandler]:
         """Return the `handlers` in this process's `queues`. Raises InvalidConfiguration for a queue without a task."""
         if self.handlers:
-            check_known(self._queues or (), {self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers})
+            check_known(self._queues or (), self.queue_names)
         return self._registry.offered
+
+    @property
+    def queue_names(self) -> set[str]:
+        """The queues that have a task. Raises InvalidConfiguration."""
+        return {self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers}
+
+    def discover(self) -> None:
+        """Add the tasks of the Celery app, if there is one. Raises SettingsError."""
+        if self.celery is not None and not self._registry.in_use:
+            load("receiver.celery.tasks:tasks_of", "celery")(self).add_new()
 
     def _takes(self, capability: Capability) -> bool:
         return self._queues is None or self._queue_of.get(capability, DEFAULT_QUEUE) in self._queues
@@ -138,26 +155,47 @@ class App(Router, WorkerRunner):
 
         The options are the defaults of `submit`. With `cron` or `every_s`, `receiver work` declares a schedule.
         `retry_on` has the exceptions that mean a certain failure, which may be retried. `queue_name` is for `queues`.
+        With `exactly_once`, the function runs as the result function, and a parameter `tx` gets the transaction.
         Raises InvalidConfiguration, InvalidRequest and TypeError, which say what to change.
         """
         if not isinstance(typing.cast("object", name), str):
             raise TypeError('give the task a name that will never change, as in @app.task("shop.charge")')
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
-            return self._define(name, function, {**self._task_defaults(), **options})
+            implied = exactly_once.OPTIONS if options.get("exactly_once") else {}
+            return self._define(name, function, {**self._task_defaults(), **implied, **options})
 
         return typing.cast("_Decorator", define)
 
     def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
         """Add a task that has exactly these options."""
         task: Task[Any, Any, Any] = Task(self, name, function, options)
-        if len(self._registry.handlers) == CAPABILITIES_MAX:
-            raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
-        self._registry.add(task.handler)
-        self._queue_of[task.handler.capability] = task.queue_name
-        self._expect(name)
+        self.add_handler(task.handler, task.queue_name)
+        if task.body is not None:
+            self.add_body(name, exactly_once.versions_of(task.handler), task.body)
         self.tasks.append(task)
         return task
+
+    def add_handler(self, handler: RegisteredHandler, queue_name: str) -> None:
+        """Let workers of a queue run a handler. Not for applications. Raises InvalidConfiguration."""
+        name = handler.capability.handler
+        if len(self._registry.handlers) == CAPABILITIES_MAX:
+            raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
+        self._registry.add(handler)
+        self._queue_of[handler.capability] = queue_name
+        self._expect(name)
+
+    def add_body(self, name: str, versions: str, body: Function) -> None:
+        """Name the function for the payloads that a worker hands back. Not for applications."""
+        self._bodies[name, versions] = body
+
+    def _function_for(self, event: Event) -> Function | None:
+        """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
+        if (versions := exactly_once.versions_in(event)) is None:
+            return super()._function_for(event)
+        if (body := self._bodies.get((event.handler, versions))) is None and not self._ignores(event):
+            raise NoRoute
+        return body
 
     def _task_defaults(self) -> TaskDefaults:
         """Return the options that every definition starts with."""

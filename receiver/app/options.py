@@ -35,8 +35,8 @@ _TIMES: Final = ("cron", "every_s")
 _TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
 _OF_SCHEDULE: Final = (*_TIMING, "payload")
 _STARTS: Final = frozenset({"delay_s", "not_before"})
-_OF_WORKER: Final = ("queue_name", "retry_on")
-_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id"})
+_OF_WORKER: Final = ("queue_name", "retry_on", "exactly_once")
+_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id", "exactly_once"})
 
 
 class TaskDefaults(Options, total=False):
@@ -49,6 +49,7 @@ class TaskDefaults(Options, total=False):
 class TaskOptions(TaskDefaults, total=False):
     """The options of a task, with those of `OrbitClient.schedule`. `payload` is the payload of each scheduled task."""
 
+    exactly_once: bool
     cron: str | None
     every_s: float | timedelta | None
     zone: str | ZoneInfo | None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import re
 from collections.abc import Collection, Iterable
 from enum import Enum
 from typing import Final
@@ -31,6 +33,18 @@ def names_of(given: object) -> tuple[str, ...]:
     if not names:
         raise InvalidConfiguration("queues: name at least one, as in mail,default")
     return tuple(names)
+
+
+def version_of(queue_name: str) -> str:
+    """Return the version of a handler that exists once for each queue. Stored tasks have it, so it never changes.
+
+    Releases up to 0.4.0 have given v1 to the tasks of all queues.
+    """
+    if queue_name == DEFAULT_QUEUE:
+        return "v1"
+    if re.fullmatch(r"[A-Za-z0-9._-]{1,58}", queue_name):
+        return f"queue.{queue_name}"
+    return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
 def check_known(wanted: Iterable[str], known: Collection[str]) -> None:

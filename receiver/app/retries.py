@@ -30,8 +30,8 @@ _log: Final = logging.getLogger("orbit.sdk.runner.call")
 class DeclaredFailure(WorkerFailure):
     """Stands for an `error` of `retry_on`. Its details are the cause by which Orbit counts failed tasks."""
 
-    def __init__(self, error: Exception) -> None:
-        super().__init__(TASK_RAISED, True, {"exception": class_name(error), "line": portable_line(error)})
+    def __init__(self, error: Exception, *, retryable: bool = True) -> None:
+        super().__init__(TASK_RAISED, retryable, {"exception": class_name(error), "line": portable_line(error)})
         self.error = error
 
 

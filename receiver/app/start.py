@@ -43,6 +43,7 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
     needed = [
         *_ALWAYS,
         *([Permission.EVENTS_MANAGE] if first else []),
+        *([Permission.TASKS_CANCEL] if app.celery is not None else []),  # a retry cancels the task that it replaces
         *([Permission.SCHEDULES_MANAGE] if any(task.schedule for task in app.tasks) else []),
     ]
     if lacking := [with_option(one) for one in needed if one not in granted]:

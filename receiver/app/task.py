@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import inspect
 from functools import cached_property, update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
 
 from orbit.runtime.extras import load
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
+from receiver.app import exactly_once
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
 from receiver.app.queues import queue_name_of
 from receiver.app.retries import classes_of, retrying
@@ -60,11 +61,19 @@ class Task(Generic[T, R, F]):
             retry_on = classes_of(options.get("retry_on"))
         except InvalidConfiguration as error:
             raise InvalidConfiguration(f"task {name}: {error}") from None
-        handler = handler_of(function, name, options.get("version", "v1"), options.get("payload_version", "v1"))
-        self.handler = retrying(handler, retry_on)
+        self.exactly_once = options.get("exactly_once", False)
+        """Whether the function runs in the transaction that stores the task's result, and not in a worker."""
+        if self.exactly_once not in (True, False):
+            raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
+        shown = exactly_once.without_tx(function) if self.exactly_once else function
+        self._typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
+        self.handler = exactly_once.handing_back(self._typed) if self.exactly_once else retrying(self._typed, retry_on)
         """The function in the form that a worker calls."""
+        self.body = exactly_once.as_result_function(function, self._typed) if self.exactly_once else None
+        """With `exactly_once`, the function in the form that a receiver calls."""
         self._defaults = defaults_of(name, options)
-        self.schedule = schedule_of(name, self.handler, options)
+        self._check_exactly_once(options)
+        self.schedule = schedule_of(name, self._typed, options)
         """The keyword arguments of `OrbitClient.schedule`, or None if the task has no schedule."""
         self.ends_schedule = ends_schedule(options)
         """Whether `receiver work` deletes a schedule of this name."""
@@ -74,8 +83,7 @@ class Task(Generic[T, R, F]):
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        options = merged(self._defaults, options)  # first, because a payload's fields are often passed as options
-        check_payload(self.name, self.handler, payload)
+        options = self._checked(payload, options)
         key = key_for(self.name) if key is None else key
         self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
@@ -88,8 +96,7 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        options = merged(self._defaults, options)
-        check_payload(self.name, self.handler, payload)
+        options = self._checked(payload, options)
         key = key_for(self.name) if key is None else key
         row = by_payload(row_of(self.name, payload, key, options), key)
         insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
@@ -126,6 +133,8 @@ class Task(Generic[T, R, F]):
 
         The result is decoded into the type of that parameter, or else into the type that the task returns.
         """
+        if self.exactly_once:
+            raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS}")
         self._route({"SUCCEEDED"}, with_result(function, self._function))
         return function
 
@@ -133,6 +142,19 @@ class Task(Generic[T, R, F]):
         """Call `function(tx, event)` in the transaction that stores FAILED, CANCELLED or NEEDS_REVIEW."""
         self._route(set(STATES) - {"SUCCEEDED"}, function)
         return function
+
+    def _checked(self, payload: object, given: Options) -> Options:
+        """Check a submission, and return all its options."""
+        options = merged(self._defaults, given)  # first, because a payload's fields are often passed as options
+        check_payload(self.name, self._typed, payload)
+        self._check_exactly_once(options)
+        if self.exactly_once:
+            exactly_once.check_fits(self.name, exactly_once.versions_of(self._typed), payload)
+        return options
+
+    def _check_exactly_once(self, options: Options) -> None:
+        if self.exactly_once and options.get("concurrency_key") is not None:
+            raise TypeError(f"{self.name}: a concurrency_key does not hold with exactly_once; lock a row instead")
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""
@@ -145,7 +167,7 @@ class Task(Generic[T, R, F]):
 
     @cached_property
     def _decode(self) -> Callable[[str], R]:
-        return result_decoder(self._function)
+        return (lambda _: cast("R", None)) if self.exactly_once else result_decoder(self._function)
 
     def _route(self, states: set[str], function: Callable[..., Any]) -> None:
         try:

@@ -82,7 +82,9 @@ def consume() -> None:
 )
 @click.argument("name", metavar="[MODULE:APP]", required=False)
 @click.option(
-    "--concurrency", type=click.IntRange(1, CAPACITY_MAX), help="How many tasks run at a time; by default the app's 4."
+    "--concurrency",
+    type=click.IntRange(1, CAPACITY_MAX),
+    help="How many tasks run at a time; by default the app's 4, or Celery's setting.",
 )
 @queues_option
 @processes_options
@@ -93,8 +95,9 @@ def consume() -> None:
 def work() -> None:
     """Run an App's tasks, and store their results.
 
-    MODULE:APP is its name, by default RECEIVER_HANDLER. In a Django project, leave it out: the tasks are those in each
-    app's tasks.py. This subscribes to the results if the queue has no subscription, and declares the schedules.
+    MODULE:APP is its name, or that of a Celery app; by default RECEIVER_HANDLER. In a Django project, leave it out: the
+    tasks are those in each app's tasks.py, and Celery's. This subscribes to the results if the queue has no
+    subscription, and declares the schedules.
 
     After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
     """

@@ -15,11 +15,11 @@ from orbit.runtime.logs import importing_application
 from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
-from orbit.sdk.usercode.named import is_named
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.handler.call import VARIABLE, Handler, load_handler
+from receiver.handler.function import is_handler_named
 from receiver.inbox import state
 from receiver.inbox.outcome import HandlerFailed
 from receiver.observe.mistakes import usual_handler
@@ -70,7 +70,7 @@ async def _reprocess(
             await check_again(lane)
             if reason := await state.usable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
-            if is_named(function, await usual_handler(lane, settings) or ""):
+            if is_handler_named(function, await usual_handler(lane, settings) or ""):
                 say(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
                     " rows or adds to a number, that is done a second time"

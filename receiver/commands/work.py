@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from orbit.runtime.extras import load
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
@@ -19,7 +20,7 @@ from orbit.runtime.shutdown import shutdown_signals
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.sdk.usercode.django import load_in_project
-from orbit.sdk.usercode.named import NotFound, is_named
+from orbit.sdk.usercode.named import NotFound
 from receiver.app.definition import App
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
@@ -28,9 +29,10 @@ from receiver.commands.reload import drain_on_request, run_with_reload, take_req
 from receiver.commands.run import FAILURE, USAGE, fail, read_settings, run, say
 from receiver.commands.serving import page_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
-from receiver.django.config import APP_NAME, from_django, is_debug
+from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
 from receiver.django.installed import is_running
 from receiver.handler.call import VARIABLE
+from receiver.handler.function import as_handler, is_handler_named
 from receiver.settings import load_consume, warn_of_exposure
 
 if TYPE_CHECKING:
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from orbit.runtime.monitor import Address
+    from receiver.celery.worker import Worker
     from receiver.consume.run import ServePage
     from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
@@ -67,6 +70,7 @@ def work(
     unnamed = not (name or os.environ.get(VARIABLE))
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
+    os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     settings = read_settings(load_consume)
@@ -74,9 +78,12 @@ def work(
     assert isinstance(app, App)
     if not app.handlers:
         fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
-    app.concurrency = concurrency or app.concurrency
+    celery: Worker | None = None
     try:
         app.queues = queues or app.queues
+        if app.celery is not None:
+            celery = load("receiver.celery.worker:Worker")(app, concurrency, processes)
+        app.concurrency = concurrency or app.concurrency
         app.taken()
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
         worker_of(app).fork()  # now, before the receiver has threads and connections
@@ -84,7 +91,7 @@ def work(
         fail(str(error), USAGE)
     collect_less_often()
     warn_of_exposure(settings.dsn)
-    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests)):
+    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, celery=celery)):
         fail("stopped before the drain was complete", FAILURE)
 
 
@@ -100,14 +107,14 @@ def _app_name(given: str | None, variables: Mapping[str, str]) -> str:
     if name is None:
         raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
     try:
-        app = load_in_project(name)
+        app = as_handler(load_in_project(name))
     except NotFound as error:
         raise SettingsError(name, str(error)) from None
     # `receiver replay` would otherwise store the app's results with a handler that does not know them.
-    if handler and not (isinstance(app, App) and is_named(app, handler)):
+    if handler and not (isinstance(app, App) and is_handler_named(app, handler)):
         raise SettingsError(VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)')
     if not isinstance(app, App):
-        raise SettingsError(name, "is not an App")
+        raise SettingsError(name, "is not an App, and no Celery app")
     return name
 
 
@@ -119,6 +126,7 @@ async def _work(
     page: ServePage | None,
     *,
     requests: int | None,
+    celery: Worker | None,
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely."""
     began = False
@@ -138,7 +146,11 @@ async def _work(
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
         monitor.stalled = stalled = lambda: app.health.stalled
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
-        async with working(app, settings, shutdown, drain_s), systemd.watched(shutdown.drain, stalled=stalled):
+        async with (
+            nullcontext() if celery is None else celery.serving(shutdown),
+            working(app, settings, shutdown, drain_s),
+            systemd.watched(shutdown.drain, stalled=stalled),
+        ):
             yield
 
     with shutdown_signals(_stop_s(drain_s), _late) as shutdown:

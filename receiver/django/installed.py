@@ -39,6 +39,12 @@ def is_running() -> bool:
     return apps is not None and apps.ready and apps.is_installed(APP)
 
 
+def is_configured() -> bool:
+    """Return whether Django's settings have this app, even if Django is not set up yet."""
+    loaded = "django.conf" in sys.modules and (django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
+    return bool(loaded) and any(one.startswith(APP) for one in django_settings().INSTALLED_APPS)
+
+
 def django_settings() -> Any:
     """Return Django's settings."""
     return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # fast, for each handler call

@@ -54,12 +54,12 @@ def row_in_project(handler: str, payload: object, key: str, options: Options) ->
     return row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
 
 
-def write(row: dict[str, Any]) -> None:
-    """Execute the INSERT of a row. Raises what `submit` raises."""
+def write(row: dict[str, Any], *, alone: bool = False) -> None:
+    """Execute the INSERT of a row, which needs a transaction unless it may commit `alone`. Raises as `submit` does."""
     connection = connections[alias()]
     if connection.vendor != "mysql":
         raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
-    if not connection.in_atomic_block and connection.get_autocommit():
+    if not alone and not connection.in_atomic_block and connection.get_autocommit():
         raise NoTransaction(
             f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
             " and not in on_commit"

@@ -66,7 +66,7 @@ class Router:
         self._add(types, STATES, None)
 
     def discover(self) -> None:
-        """Import the modules that register more functions. Only Django's App has such modules. Raises SettingsError."""
+        """Import the modules that register more functions. Only an App has such modules. Raises SettingsError."""
 
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
@@ -75,6 +75,16 @@ class Router:
         self.discover()
         if (function := route(self, event)) is not None:
             await load("receiver.handler.running:run")(function, call, [event])
+
+    def _function_for(self, event: Event) -> Function | None:
+        by_state = self._routes.get(event.handler or OTHERS, self._routes.get(OTHERS))
+        if by_state is None:
+            raise NoRoute
+        return by_state.get(event.state)
+
+    def _ignores(self, event: Event) -> bool:
+        """Whether `ignore` has named the event's type itself."""
+        return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
     def _expect(self, name: str) -> None:
         """Know a type of task, so that its results are just stored while it has no function."""
@@ -92,11 +102,7 @@ class Router:
 
 def route(router: Router, event: Event) -> Function | None:
     """Return the function for an event, or None if it needs no call. Raises NoRoute."""
-    routes = router._routes  # noqa: SLF001 - hidden from users only
-    by_state = routes.get(event.handler or OTHERS, routes.get(OTHERS))
-    if by_state is None:
-        raise NoRoute
-    return by_state.get(event.state)
+    return router._function_for(event)  # noqa: SLF001 - hidden from users only
 
 
 def has_batches(handler: object) -> bool:

@@ -96,7 +96,7 @@ async def apply(
     Django's test database, so that a test cannot write to that of a real receiver by accident. Safe to cancel, like
     `init` and `Store.apply`.
     """
-    check_handler(handler)
+    handler = check_handler(handler)
     separate_loops()
     if dsn is None:
         dsn = await dsn_of_async_tests()

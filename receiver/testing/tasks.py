@@ -21,11 +21,12 @@ from orbit.protocol.worker.frames import Capability
 from orbit.sdk import TaskContext
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
-from orbit.sdk.runner.outcome import judge
+from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
+from receiver.handler.function import as_handler
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
@@ -55,14 +56,15 @@ async def run_tasks(
 ) -> list[Event]:
     """Run the tasks that wait in the outbox, one by one, and store each result as `apply` does. Return the results.
 
-    Tasks that these submit run too. Delays are not waited for, but a new task with a delay is left for the next call,
-    so that a task that submits itself again comes to an end.
+    `app` can be a Celery app. Tasks that these submit run too. Delays are not waited for, but a new task with a delay
+    is left for the next call, so that a task that submits itself again comes to an end.
 
     A task's exception is raised here. With `raise_errors=False`, the task gets its further attempts at once instead,
     and ends as it would in Orbit, so that `on_failure` is called. The only default of `dsn` is Django's test database.
     Safe to cancel, but a task's thread goes on.
     """
     separate_loops()
+    app = as_handler(app)
     app.discover()
     dsn = dsn or await dsn_of_async_tests()
     events: list[Event] = []
@@ -88,7 +90,7 @@ def run_tasks_sync(
     app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
 ) -> list[Event]:
     """`run_tasks` for a test that is not async."""
-    app.discover()  # here, because an import may use Django's ORM
+    as_handler(app).discover()  # here, because an import may use Django's ORM
     return asyncio.run(run_tasks(app, dsn=dsn or dsn_of_tests(), name=name, raise_errors=raise_errors))
 
 
@@ -130,6 +132,8 @@ async def _run(
         result = None if report.result is None else msgspec.Raw(report.result.encode())
         if report.outcome is Outcome.SUCCEEDED:
             return {"result": result}
+        if report.outcome is Outcome.CANCELLED and not uncertain:
+            return {"state": "CANCELLED", "error_code": report.error_code, "result": result}
         if raise_errors:
             if errors and isinstance(errors[0], Exception):  # any other would end the test run
                 raise errors[0].error if isinstance(errors[0], DeclaredFailure) else errors[0]
@@ -155,4 +159,4 @@ async def _attempt(
         await ended.wait()
     finally:
         threads.close()
-    return judge(call.word, None, asked=False), errors
+    return judge(call.word, None, asked=isinstance(call.word, Withdrew) and call.word.asks), errors

@@ -19,7 +19,7 @@ from orbit.sdk.runner.counts import RunnerCounts, Tally
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.link import Link
 from orbit.sdk.runner.live import Execution, Identity, Live
-from orbit.sdk.runner.pipeline import Pipeline
+from orbit.sdk.runner.pipeline import CancelTask, Pipeline
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.server import ForkServer
 from orbit.sdk.runner.rules import room
@@ -90,10 +90,10 @@ class Attempts:
         self.defect: BaseException | None = None
         """An error in the runner itself, after which it must end."""
 
-    def use(self, link: Link) -> None:
-        """Set the link, before it runs."""
+    def use(self, link: Link, cancel_task: CancelTask) -> None:
+        """Set the link, before it runs, and the call that asks Orbit to cancel a task."""
         self._link = link
-        self._pipeline = Pipeline(link, self._places, self._slots, self._tally, self._limits)
+        self._pipeline = Pipeline(link, self._places, self._slots, self._tally, self._limits, cancel_task=cancel_task)
 
     @property
     def counts(self) -> RunnerCounts:

@@ -95,6 +95,13 @@ class WorkerCancelled(Exception):
         self.details = details
 
 
+class Withdrawn(WorkerCancelled):
+    """The handler ends its task without a success or a failure, as when it has sent another in its place.
+
+    The runner itself asks to cancel the task, which needs `tasks:cancel`. If it cannot, the task is FAILED.
+    """
+
+
 class WorkerInterrupted(KeyboardInterrupt):
     """Raised in a handler in a child process that was told to stop and has not. The process is killed soon after.
 

@@ -7,6 +7,8 @@
 | raised WorkerFailure                      | FAILED                               | UNKNOWN        |
 | raised WorkerCancelled, and was asked     | CANCELLED                            | UNKNOWN        |
 | raised WorkerCancelled unasked            | UNKNOWN                              | UNKNOWN        |
+| raised Withdrawn, and the runner asked    | CANCELLED                            | UNKNOWN        |
+| raised Withdrawn, and it could not ask    | FAILED                               | UNKNOWN        |
 | raised anything else, SystemExit included | UNKNOWN                              | UNKNOWN        |
 | ended its child process, or was killed    | UNKNOWN                              | UNKNOWN        |
 | did not end                               |                                      | UNKNOWN        |
@@ -36,7 +38,7 @@ from orbit.protocol.result import RESULT_BYTES_MAX, result_text
 from orbit.protocol.session.frame import parse_code
 from orbit.protocol.worker.attempt import RETRY_AFTER_MS_MAX, Outcome
 from orbit.runtime.exceptions import portable_line
-from orbit.sdk.runner.handlers import StopReason, WorkerCancelled, WorkerFailure, WorkerInterrupted, wait_s
+from orbit.sdk.runner.handlers import StopReason, Withdrawn, WorkerCancelled, WorkerFailure, WorkerInterrupted, wait_s
 from orbit.sdk.usercode.exceptions import class_name, is_a, members
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 
@@ -111,10 +113,11 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Withdrew:
-    """The handler raised WorkerCancelled."""
+    """The handler raised WorkerCancelled. If it `asks`, the runner is to make the request to cancel."""
 
     code: str
     details: str | None = field(repr=False)
+    asks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +217,7 @@ def _own_word(errors: Sequence[Any], limits: Limits) -> Word | None:
         code = str.__str__(parse_code(first.code, "code"))
         details = text_of(first.details, limits)
         if is_a(first, WorkerCancelled):
-            return Withdrew(code, details)
+            return Withdrew(code, details, is_a(first, Withdrawn))
         retryable = all(bool(one.retryable) for one in errors)
         return Failed(code, retryable, details, _longest_wait_ms(errors) if retryable else None)
     except (Unfit, TooLarge) as error:
@@ -249,6 +252,8 @@ def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
             )
         case Withdrew(code, details) if asked:
             report = Report(outcome=Outcome.CANCELLED, error_code=code, result=details)
+        case Withdrew(code, details, True):
+            report = Report(outcome=Outcome.FAILED, error_code=code, result=details)
         case Withdrew():
             report = unknown(Code.CANCELLED_UNASKED)
         case Broke(Code.HANDLER_CANCELLED, line=line) if stop is not None:

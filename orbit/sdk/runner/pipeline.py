@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from orbit import tracing
 from orbit.protocol.json.values import new_id
@@ -20,19 +20,33 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
 from orbit.protocol.worker.attempt import Disposition, Finish
 from orbit.runtime import lease_clock
+from orbit.sdk.errors import HTTPError, OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
 from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
-from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, judge, uncalled, unknown
+from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, Withdrew, judge, uncalled, unknown
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
-from orbit.sdk.runner.rules import FORCE, GRACE_S, Asked, Stage, Then, after_report, cleanup_s, renew_at, why_late
+from orbit.sdk.runner.rules import (
+    AGAIN_MAX_S,
+    FORCE,
+    GRACE_S,
+    Asked,
+    Stage,
+    Then,
+    after_report,
+    cleanup_s,
+    renew_at,
+    why_late,
+)
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.worker.connection import WorkerConnection
 from orbit.sdk.worker.lease import WorkerResult
+
+CancelTask: TypeAlias = Callable[[str], Awaitable[object]]
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +72,17 @@ class Places(Protocol):
 class Pipeline:
     """The steps of an attempt."""
 
-    def __init__(self, link: Link, places: Places, slots: Threads | Children, tally: Tally, limits: Limits) -> None:
+    def __init__(
+        self,
+        link: Link,
+        places: Places,
+        slots: Threads | Children,
+        tally: Tally,
+        limits: Limits,
+        *,
+        cancel_task: CancelTask,
+    ) -> None:
+        self._cancel_task = cancel_task
         self._link = link
         self._places = places
         self._slots = slots
@@ -180,8 +204,27 @@ class Pipeline:
             )
         live.judge()
         word = call.word
-        report = judge(word, _told(execution), asked=live.asked)
-        return execution.to(Stage.REPORTING, report=report, unheard=word is None)
+        told, asked = _told(execution), live.asked
+        if isinstance(word, Withdrew) and word.asks and not asked and told not in TOO_LATE:
+            asked = await self._ask_to_cancel(execution)
+        return execution.to(Stage.REPORTING, report=judge(word, told, asked=asked), unheard=word is None)
+
+    async def _ask_to_cancel(self, execution: Execution) -> bool:
+        """Store the request without which Orbit refuses CANCELLED. Return whether it has it. Tries for one lease."""
+        live, until = execution.live, execution.live.deadline
+        while True:
+            try:
+                await self._cancel_task(execution.task.task_id)
+            except OrbitError as error:
+                refused = isinstance(error, HTTPError) and error.status in (401, 403)
+                if refused or lease_clock.now() >= until:
+                    _log.error(
+                        "attempt %s: reported as FAILED instead of CANCELLED: %s", live.attempt.attempt_id, error
+                    )
+                    return False
+                await asyncio.sleep(AGAIN_MAX_S)
+            else:
+                return True
 
     def _children_for(self, handler: RegisteredHandler) -> Children | None:
         return self._slots if isinstance(self._slots, Children) and not handler.is_async else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
 from numbers import Real
 from typing import TYPE_CHECKING, cast
 
@@ -30,6 +31,8 @@ class Registry:
         self.processes = False
         self.max_tasks_per_child: int | None = None
         self.max_bytes_per_child: int | None = None
+        self.around_child: Callable[[], AbstractContextManager[object]] = nullcontext
+        """A child enters it before its first task, and leaves it unless it is killed."""
 
     @property
     def offered(self) -> dict[Capability, RegisteredHandler]:

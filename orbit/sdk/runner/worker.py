@@ -135,7 +135,7 @@ class Worker:
             vitals=self.vitals,
             has_new_token=client.has_new_token,
         )
-        attempts.use(link)
+        attempts.use(link, client.cancel_task)
         separate_children()
         watch = LagWatch(self.vitals)
         watch.start()

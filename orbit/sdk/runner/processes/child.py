@@ -8,7 +8,6 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -20,7 +19,8 @@ from orbit.runtime.process.native import start_thread
 from orbit.sdk.runner.handlers import Cancelled, WorkerInterrupted
 from orbit.sdk.runner.invocation import Invocation, context_of
 from orbit.sdk.runner.processes.family import kill_group
-from orbit.sdk.runner.processes.messages import Done, Job, Reader, frame
+from orbit.sdk.runner.processes.limits import OwnLimits
+from orbit.sdk.runner.processes.messages import Done, Job, Reader, Times, frame
 from orbit.sdk.runner.processes.server import INTERRUPT, Links, flush_streams
 from orbit.sdk.runner.registry import Registry
 from orbit.sdk.usercode.forks import separate_grandchildren
@@ -28,20 +28,21 @@ from orbit.sdk.usercode.forks import separate_grandchildren
 _log = logging.getLogger(__name__)
 
 
-def serve(registry: Registry, links: Links, is_due: Callable[[], bool]) -> None:
+def serve(registry: Registry, links: Links, times: Times, slot: int) -> None:
     """Read the limits, answer with the process's id, and then run jobs until the worker sends no more."""
     jobs, reader = links.jobs, Reader(links.jobs)
     with suppress(EOFError, ConnectionError):
-        child = _Child(registry, reader.next(), links, is_due)
-        jobs.sendall(frame(os.getpid()))
-        while (job := reader.next()) is not None:
-            jobs.sendall(frame(child.run(job)))
+        child = _Child(registry, reader.next(), links, OwnLimits(times, slot))
+        with registry.around_child():
+            jobs.sendall(frame(os.getpid()))
+            while (job := reader.next()) is not None:
+                jobs.sendall(frame(child.run(job)))
     _send_last_reports()
 
 
 class _Child:
-    def __init__(self, registry: Registry, limits: Limits, links: Links, is_due: Callable[[], bool]) -> None:
-        self._registry, self._limits, self._is_due = registry, limits, is_due
+    def __init__(self, registry: Registry, limits: Limits, links: Links, own: OwnLimits) -> None:
+        self._registry, self._limits, self._own = registry, limits, own
         self._cancelled = Cancelled()  # one is enough, because a child that was told to stop gets no further job
         self._interruptible = False
         self._tasks = 0
@@ -80,7 +81,7 @@ class _Child:
         flush_streams()
         self._tasks += 1
         assert run.word is not None and run.ended_at is not None  # noqa: PT018
-        return Done(run.word, run.ended_at, self._is_worn())
+        return Done(run.word, run.ended_at, self._own.spent or self._is_worn())
 
     def _await_rest(self, run: Invocation) -> None:
         """A decorator has hidden an async function. All tasks share one loop, because clients are bound to theirs."""
@@ -95,7 +96,7 @@ class _Child:
         return most_tasks is not None and self._tasks >= most_tasks
 
     def _interrupt(self, *_: object) -> None:
-        if self._interruptible and self._is_due():
+        if self._interruptible and self._own.interrupt_is_due():
             self._interruptible = False
             raise WorkerInterrupted
 

@@ -10,6 +10,7 @@ import signal
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Final
 
 from orbit.protocol.limits import Limits
@@ -93,6 +94,8 @@ class ChildCall:
         why = self.told or "its time or its lease ended"
         if self.answer is None:
             broke = word_of(end, stacks)
+            if end.killed and self._child is not None and self._child.past_own_limit:
+                broke = replace(broke, code=Code.EXECUTION_DEADLINE)
             how = f"was killed ({why})" if end.killed else f"crashed with {broke.exception}"
             _log.error("%s %s at %s", self, how, broke.line or "an unknown line")
             self.end(broke)
@@ -155,6 +158,11 @@ class _Child:
         self._server.times.set(self.slot, interrupt_at, kill_at)
         if min(interrupt_at, kill_at) < lease_clock.now() + lease_clock.LOOK_S:
             self._server.look()
+
+    @property
+    def past_own_limit(self) -> bool:
+        """Whether the hard limit that its handler has set for itself is over."""
+        return self._server.times.hard[self.slot] <= lease_clock.now()
 
     def clear_times(self) -> bool:
         """Return whether this was in time, so that the fork server has done nothing and will do nothing."""

@@ -9,6 +9,8 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit.sdk.runner.rules import CLEANUP_S
+
 if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.outcome import Word
@@ -81,13 +83,29 @@ class Reader:
 class Times:
     """For each slot, when its child is to be interrupted and killed, on the lease clock. Forks share this memory.
 
-    Only the worker writes. So each task sets and clears its times without a message.
+    So each task sets and clears its times without a message. The worker writes `interrupt` and `kill`. The child writes
+    `soft` and `hard`, which are the handler's own limits.
     """
 
     def __init__(self, slots: int) -> None:
-        self.interrupt, self.kill = (memoryview(mmap.mmap(-1, 8 * slots)).cast("d") for _ in range(2))
+        self.interrupt, self.kill, self.soft, self.hard = (
+            memoryview(mmap.mmap(-1, 8 * slots)).cast("d") for _ in range(4)
+        )
         for slot in range(slots):
             self.set(slot)
+            self.set_own(slot)
+
+    def set_own(self, slot: int, soft_at: float = math.inf, hard_at: float = math.inf) -> None:
+        """Set the handler's own limits, by default to never."""
+        self.soft[slot], self.hard[slot] = soft_at, hard_at
+
+    def interrupt_at(self, slot: int) -> float:
+        """Return when the child is to be interrupted, for any reason."""
+        return min(self.interrupt[slot], self.hard[slot])
+
+    def kill_at(self, slot: int) -> float:
+        """Return when the child is to be killed, for any reason."""
+        return min(self.kill[slot], self.hard[slot] + CLEANUP_S)
 
     def set(self, slot: int, interrupt_at: float = math.inf, kill_at: float = math.inf) -> None:
         """Set both times, by default to never."""

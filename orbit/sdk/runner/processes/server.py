@@ -28,6 +28,8 @@ from orbit.sdk.runner.processes.messages import Exit, Times, frame, socket_pair
 
 INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
 """The signal that makes a child raise an exception. Windows has none, and no forks either."""
+ALARM: Final[int] = getattr(signal, "SIGUSR2", 0)
+"""The signal for a handler's own soft limit. A child only gets it if it has set one."""
 
 _REQUEST: Final = struct.Struct("i")
 """The slot that needs a child, or `_LOOK`."""
@@ -50,8 +52,8 @@ class Links(NamedTuple):
         os.close(self.stacks)
 
 
-Serve: TypeAlias = Callable[[Links, Callable[[], bool]], None]
-"""A child's program. The function tells it whether its interrupt is due."""
+Serve: TypeAlias = Callable[[Links, Times, int], None]
+"""A child's program. The number is its slot."""
 
 
 class ForkServer:
@@ -163,6 +165,8 @@ class _Server:
         """By process id."""
         self._interrupted: set[int] = set()
         self._killed: set[int] = set()
+        self._alarmed: dict[int, float] = {}
+        """The soft limit of each slot that was signalled last."""
         self._groups: dict[int, set[int]] = {}
         """What a child had started when it was interrupted. Once it has ended, nothing shows whose they are."""
         self._woken, self._wake = os.pipe()
@@ -213,9 +217,14 @@ class _Server:
     def _enforce(self) -> float:
         """Interrupt and kill the children whose time has come. Return the seconds until the next look."""
         now = lease_clock.now()  # before the times are read, so that one which the worker clears in time is not due
-        soonest = now + lease_clock.LOOK_S
+        soonest, times = now + lease_clock.LOOK_S, self._times
         for pid, slot in self._slots.items():
-            for at, done in ((self._times.interrupt[slot], self._interrupted), (self._times.kill[slot], self._killed)):
+            if (soft := times.soft[slot]) > now:
+                soonest = min(soonest, soft)
+            elif self._alarmed.get(slot) != soft:
+                self._alarmed[slot] = soft
+                os.kill(pid, ALARM)
+            for at, done in ((times.interrupt_at(slot), self._interrupted), (times.kill_at(slot), self._killed)):
                 if at > now:
                     soonest = min(soonest, at)
                 elif pid not in done:
@@ -249,6 +258,7 @@ class _Server:
         (slot,) = _REQUEST.unpack(request)
         if slot == _LOOK:
             return
+        self._times.set_own(slot)  # a child that was killed has left its limits
         try:
             pid = _fork(lambda: self._become_child(slot, descriptors))
         except OSError:
@@ -275,4 +285,4 @@ class _Server:
             os.set_inheritable(one, False)
         for link in (links.jobs, links.stops):
             link.setblocking(True)
-        self._serve(links, lambda: self._times.interrupt[slot] <= lease_clock.now())
+        self._serve(links, self._times, slot)

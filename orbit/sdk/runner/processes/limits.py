@@ -1,0 +1,74 @@
+"""Time limits that a handler in a child sets for itself, because only it can read them from its payload.
+
+The fork server keeps the times. A timer in the child would collide with the handler's own `signal.alarm`, and a thread
+could not run while C code holds the GIL.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+
+from orbit.runtime import lease_clock
+from orbit.sdk.runner.handlers import WorkerInterrupted
+from orbit.sdk.runner.processes.messages import Times
+from orbit.sdk.runner.processes.server import ALARM
+
+
+class TimeLimitReached(WorkerInterrupted):
+    """A handler was interrupted by its own hard limit. Unlike after the attempt's deadline, its outcome counts."""
+
+
+class OwnLimits:
+    """A child's side of its times. It is `spent` once a hard limit has passed, because the server has then acted."""
+
+    current: OwnLimits | None = None
+
+    def __init__(self, times: Times, slot: int) -> None:
+        self._times, self._slot = times, slot
+        self.spent = False
+        OwnLimits.current = self
+
+    def interrupt_is_due(self) -> bool:
+        """Whether the signal for an interrupt is meant for the running handler, and not for an earlier one."""
+        return self._times.interrupt_at(self._slot) <= lease_clock.now()
+
+    @contextmanager
+    def within(self, soft_s: float, hard_s: float, soft_error: type[Exception]) -> Iterator[None]:
+        """See `time_limits`."""
+        times, slot, now = self._times, self._slot, lease_clock.now()
+
+        def alarm(*_: object) -> None:
+            if times.soft[slot] <= lease_clock.now():
+                times.soft[slot] = math.inf
+                raise soft_error
+
+        if soft_s < math.inf:
+            signal.signal(ALARM, alarm)
+        try:
+            times.set_own(slot, now + soft_s, now + hard_s)
+            if min(soft_s, hard_s) < lease_clock.LOOK_S:
+                os.kill(os.getppid(), signal.SIGCHLD)  # wakes the server
+            yield
+        except WorkerInterrupted as error:
+            if now + hard_s <= lease_clock.now() < times.interrupt[slot]:
+                raise TimeLimitReached().with_traceback(error.__traceback__) from None
+            raise
+        finally:
+            times.set_own(slot)
+            self.spent = self.spent or now + hard_s <= lease_clock.now()
+
+
+def time_limits(
+    soft_s: float | None, hard_s: float | None, soft_error: type[Exception]
+) -> AbstractContextManager[None]:
+    """Raise `soft_error` in the block after `soft_s`, and TimeLimitReached after `hard_s`. Only works in a child.
+
+    A child that has not left the block `CLEANUP_S` after its hard limit is killed.
+    """
+    if OwnLimits.current is None or not (soft_s or hard_s):
+        return nullcontext()
+    return OwnLimits.current.within(soft_s or math.inf, hard_s or math.inf, soft_error)

@@ -1,0 +1,137 @@
+"""A task that only changes the receiver's database: its worker hands the payload back, and its body gets the result.
+
+So the body is the task's result function, with all that this guarantees. The result itself says that the body has not
+run. During a deploy, the worker's code and the receiver's can differ in that option.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from orbit.protocol.json.decoding import Decoder, path_of
+from orbit.protocol.limits import Limits
+from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
+from orbit.sdk.runner.handlers import WorkerFailure
+from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.handler.function import Function
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit.protocol.events.event import Event
+    from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
+    from receiver.outbox.request import Options
+
+OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
+"""Handing a payload back has no effect."""
+
+NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one for its success; move on_success into it"
+
+_MARK: Final = "$exactly_once"
+"""It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""
+_LIMITS: Final = Limits()
+
+
+class _HandedBack(msgspec.Struct):
+    payload: msgspec.Raw
+
+
+_decode: Final = msgspec.json.Decoder(_HandedBack).decode
+
+
+def hand_back(task_id: str, versions: str, payload: object) -> dict[str, object]:
+    """Return the worker's result. With the task's id in it, no foreign data that a task returns can look like it."""
+    return {_MARK: f"{task_id} {versions}", "payload": payload}
+
+
+def versions_in(event: Event) -> str | None:
+    """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
+    start = f'{{"{_MARK}":"{event.task_id} '
+    if event.result is None or not event.result.startswith(start):
+        return None
+    return event.result[len(start) : event.result.index('"', len(start))]
+
+
+def payload_in(event: Event) -> bytes:
+    """Return the JSON of the payload that was handed back."""
+    return bytes(_decode(event.result or "").payload)
+
+
+def check_fits(name: str, versions: str, payload: object) -> None:
+    """Raise InvalidRequest if a payload cannot be handed back, because a result's limits are lower."""
+    try:
+        text_of(hand_back("0" * 32, versions, payload), _LIMITS)
+    except (TooLarge, Unfit):
+        raise InvalidRequest(
+            f"payload of {name}: with exactly_once, it must be JSON of less than {_LIMITS.result_bytes} bytes and"
+            f" {_LIMITS.content_depth} levels; store the data in a table, and pass its key"
+        ) from None
+
+
+def takes_tx(function: Callable[..., Any]) -> bool:
+    """Whether a body wants the transaction."""
+    return "tx" in inspect.signature(function).parameters
+
+
+def without_tx(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that only shows the body's other parameters, which a task's payload is checked against."""
+
+    @wraps(function)
+    def shown(*_: object) -> None: ...
+
+    signature = inspect.signature(function)
+    others = [one for name, one in signature.parameters.items() if name != "tx"]
+    vars(shown)["__signature__"] = signature.replace(parameters=others)
+    return shown
+
+
+def versions_of(handler: RegisteredHandler) -> str:
+    """Return what tells apart the definitions of one name."""
+    return f"{handler.capability.handler_version} {handler.capability.payload_version}"
+
+
+def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
+    """Return what a worker runs instead of the body. Raises InvalidConfiguration."""
+    if typed.takes_context:
+        raise InvalidConfiguration(
+            f"task {typed.capability.handler}: with exactly_once, the function takes its payload, and `tx` if it needs"
+            " the transaction; it has no context"
+        )
+
+    async def call(payload: msgspec.Raw, context: TaskContext) -> object:
+        try:
+            typed.read(bytes(payload))
+        except msgspec.ValidationError as error:
+            raise WorkerFailure("INVALID_PAYLOAD", details={"at": path_of(error)}) from None
+        return hand_back(context.task_id, versions_of(typed), payload)
+
+    return dataclasses.replace(
+        typed,
+        function=call,
+        is_async=True,
+        takes_context=True,
+        payload=Decoder(msgspec.Raw),
+        default=inspect.Parameter.empty,
+    )
+
+
+def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Function:
+    """Return the body in the form that a receiver calls."""
+    signature = inspect.signature(body)
+    names = [] if typed.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
+
+    @wraps(body)
+    def call(tx: object, event: Event) -> object:
+        bound = signature.bind_partial()
+        bound.arguments.update({name: typed.read(payload_in(event)) for name in names})
+        if "tx" in signature.parameters:
+            bound.arguments["tx"] = tx
+        result = body(*bound.args, **bound.kwargs)
+        return result if inspect.isawaitable(result) or inspect.isgenerator(result) else None
+
+    return Function(call)

@@ -1,0 +1,30 @@
+"""Celery on the outbox: `broker_transport = "receiver.celery:Transport"`. What a task means is Celery's own business.
+
+transport    takes the messages that Celery publishes
+writing      finds the transaction for a message
+messages     a message as a task of Orbit, and back
+apps         finds Celery's app, and the App that runs its tasks
+tasks        gives that App a handler for each task, and functions for their results
+running      runs a message with Celery's tracer
+worker       follows the settings of Celery's worker, and sends its signals
+"""
+
+from typing import TYPE_CHECKING
+
+from orbit.runtime.exports import lazy_exports
+
+__all__ = ["Transport", "app_of", "joining", "on_failure", "on_success"]
+
+if TYPE_CHECKING:
+    from receiver.celery.apps import app_of, on_failure, on_success
+    from receiver.celery.transport import Transport
+    from receiver.celery.writing import joining
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "receiver.celery.apps": "app_of on_failure on_success",
+            "receiver.celery.transport": "Transport",
+            "receiver.celery.writing": "joining",
+        },
+    )

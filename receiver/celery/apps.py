@@ -1,0 +1,54 @@
+"""Find Celery's app, and the App that runs its tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from celery._state import _get_active_apps  # `current_app` is only right in the thread that has made the app
+
+from orbit.runtime.extras import load
+from orbit.runtime.settings import SettingsError
+from receiver.django.installed import is_configured
+
+if TYPE_CHECKING:
+    from receiver.app.definition import App
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TRANSPORT: Final = "receiver.celery:Transport"
+FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
+"""Each task, whether its function is for a success, and the function. Asking a task for its name would be too early."""
+_APPS: Final[dict[Any, App]] = {}
+
+
+def on_success(task: Any) -> Callable[[F], F]:
+    """Return a decorator for a function `(tx, event, result)`, which runs in the transaction that stores a success."""
+    return lambda function: _attach(task, True, function)
+
+
+def on_failure(task: Any) -> Callable[[F], F]:
+    """Return a decorator for a function `(tx, event)`, for FAILED, CANCELLED and NEEDS_REVIEW, but not for a retry."""
+    return lambda function: _attach(task, False, function)
+
+
+def _attach(task: Any, success: bool, function: F) -> F:
+    FUNCTIONS.append((task, success, function))
+    return function
+
+
+def celery_apps() -> list[Any]:
+    """Return the Celery apps of this process that name the transport."""
+    names = {one: one.conf.broker_transport for one in list(_get_active_apps())}
+    return [one for one, name in names.items() if "receiver.celery" in str(name)]
+
+
+def app_of(celery: Any) -> App:
+    """Return the App that runs the tasks of a Celery app. With Django, it is the project's. Raises SettingsError."""
+    celery = getattr(celery, "_get_current_object", lambda: celery)()
+    if celery not in _APPS:
+        app: App = load("receiver.django.project:app") if is_configured() else load("receiver.app.definition:App")()
+        if app.celery is not None:
+            raise SettingsError("broker_transport", "is set in several Celery apps; only one of a project can have it")
+        app.celery, _APPS[celery] = celery, app
+    return _APPS[celery]

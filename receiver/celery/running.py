@@ -1,0 +1,178 @@
+"""Run a message with Celery's own request and tracer, and say what its end means to Orbit."""
+
+from __future__ import annotations
+
+import os
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from billiard.einfo import ExceptionInfo
+from celery import signals, states
+from celery.app import trace
+from celery.app.task import Context
+from celery.backends.base import DisabledBackend
+from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, WorkerLostError
+from celery.local import Proxy
+from celery.utils.imports import symbol_by_name
+from celery.utils.nodenames import default_nodename
+from celery.worker.state import revoked
+from kombu import serialization
+from kombu.exceptions import EncodeError
+from kombu.message import Message as Received
+
+from orbit.runtime.exceptions import class_name, portable_line
+from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
+from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
+from receiver.app.retries import TASK_RAISED, DeclaredFailure
+from receiver.celery.messages import Message
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+HOSTNAME: Final = default_nodename(None)
+GOES_ON: Final = {states.RETRY: "CELERY_RETRY", states.IGNORED: "CELERY_IGNORED"}
+"""The codes of tasks that have neither succeeded nor failed."""
+TOLD: Final = frozenset({*GOES_ON.values(), TASK_RAISED, "EXPIRED", "TIME_LIMIT_EXCEEDED", "INVALID_PAYLOAD"})
+"""The codes of the ends that Celery has seen."""
+
+
+class Run:
+    """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
+
+    def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
+        self._task, self._requeue, properties = task, False, message["properties"]
+        try:
+            received = Received(
+                b64decode(message["body"]) if properties["body_encoding"] == "base64" else message["body"],
+                content_type=message["content-type"],
+                content_encoding=message["content-encoding"],
+                headers=message["headers"],
+                properties=properties,
+                delivery_info=properties["delivery_info"] | {"redelivered": redelivered},
+                accept=serialization.prepare_accept_content(task.app.conf.accept_content),
+            )
+            self._request = symbol_by_name(task.Request)(
+                received, app=task.app, task=task, hostname=HOSTNAME, on_reject=self._rejected
+            )
+        except Exception as error:
+            raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
+        self._context = self._request.request_dict | {"is_eager": False} | (received.payload[2] or {})
+        self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
+        if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
+            task.__trace__ = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
+
+    def _rejected(self, _logger: object, _errors: object, requeue: bool) -> None:
+        self._requeue = requeue
+
+    def receive(self) -> None:
+        """Raises Withdrawn if the message has expired."""
+        if self._request.revoked():
+            revoked.discard(self._request.id)  # the application may use the id again
+            raise Withdrawn("EXPIRED")
+        signals.task_received.send(sender=None, request=self._request)
+
+    def execute(self) -> object:
+        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
+        task, request, conf = self._task, self._request, self._task.app.conf
+        hard_s = request.time_limits[0] or task.time_limit or conf.task_time_limit
+        soft_s = request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit
+        request.on_accepted(os.getpid(), time.monotonic())
+        try:
+            with time_limits(soft_s, hard_s, SoftTimeLimitExceeded):
+                value, info, runtime, text = trace.trace_task(task, *self._arguments)
+        except TimeLimitReached as error:
+            request.on_timeout(False, hard_s)
+            details = {"exception": "TimeLimitExceeded", "line": portable_line(error)}
+            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, details) from None
+        request.on_success((1, value, runtime) if info else (0, text, runtime))
+        if not info:
+            return value
+        if info.state in GOES_ON:
+            raise Withdrawn(GOES_ON[info.state])
+        raise DeclaredFailure(info.retval, retryable=self._requeue)
+
+    def execute_body(self, more: Mapping[str, object]) -> dict[str, str] | None:
+        """Run only the body, between `task_prerun` and `task_postrun`, and raise its exception.
+
+        Return the `end` for `announce`, or None if the body has raised Ignore.
+        """
+
+        def body(*args: object, **kwargs: object) -> NoReturn:
+            try:
+                self._task.before_start(*self._arguments[:3])
+                value = self._task(*args, **kwargs, **more)
+            except Exception as error:  # noqa: BLE001 - raised below
+                raise _Ended(None, error) from None
+            raise _Ended(value, None)
+
+        try:
+            self._trace(body, eager=True)
+        except _Ended as ended:
+            value, error = ended.args
+        if isinstance(error, Ignore):
+            return None
+        if error is not None:
+            raise (error.exc if isinstance(error, Retry) and isinstance(error.exc, Exception) else error)
+        try:
+            kind, encoding, data = serialization.dumps(value, self._task.app.conf.result_serializer)
+        except EncodeError:
+            if self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord")):
+                raise
+            kind, encoding, data = serialization.dumps(None, "json")
+        data = data.encode() if isinstance(data, str) else data
+        return {"state": "SUCCEEDED", "type": kind, "encoding": encoding, "value": b64encode(data).decode()}
+
+    def announce(self, end: Mapping[str, str]) -> None:
+        """Tell the result backend, the callbacks and the signals how the task has ended."""
+        task, request, conf = self._task, self._request, self._task.app.conf
+        if end["state"] == "SUCCEEDED":
+            accept = serialization.prepare_accept_content([*conf.accept_content, conf.result_serializer, "json"])
+            value = serialization.loads(b64decode(end["value"]), end["type"], end["encoding"], accept=accept)
+            self._trace(lambda *_, **__: value)
+        elif self._stores and task.AsyncResult(request.id).ready():
+            return  # only the worker's report was lost, or a person's retry was quicker
+        elif end["state"] == "CANCELLED":
+            revoked.add(request.id)
+            with suppress(Withdrawn):
+                self.receive()
+        else:
+            try:
+                raise WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")
+            except WorkerLostError as error:
+                info, context = ExceptionInfo(), Context(self._context)
+                task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
+                about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
+                signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
+
+    @property
+    def _stores(self) -> bool:
+        return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
+
+    def _trace(self, function: Callable[..., object], *, eager: bool = False) -> None:
+        task = _StandIn(self._task, function)
+        trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app, eager=eager, propagate=True)(
+            *self._arguments
+        )
+
+
+class _Ended(BaseException):
+    """Leaves the tracer with a body's value and exception, before it can tell anybody."""
+
+
+class _StandIn(Proxy):  # type: ignore[misc]  # - Celery ships no types
+    """A task with another body. Signals take a Proxy for its task."""
+
+    __slots__ = ("run",)
+
+    def __init__(self, task: Any, function: Callable[..., object]) -> None:
+        super().__init__(lambda: task)
+        object.__setattr__(self, "run", function)
+
+    def __call__(self, /, *args: object, **kwargs: object) -> object:
+        return self.run(*args, **kwargs)
+
+    def before_start(self, *_: object) -> None:
+        """Do nothing, because this belongs to the body."""

@@ -1,0 +1,161 @@
+"""Give an App a handler for each task of its Celery app, and the functions for their results."""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+from celery.app import trace
+from msgspec import Raw
+
+from orbit.protocol.limits import Limits
+from orbit.runtime.exceptions import class_name, line_of
+from orbit.runtime.settings import SettingsError
+from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
+from orbit.sdk.usercode.named import NotFound
+from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.app import exactly_once
+from receiver.app.queues import version_of
+from receiver.app.signatures import with_result
+from receiver.celery import writing
+from receiver.celery.apps import FUNCTIONS, TRANSPORT
+from receiver.celery.messages import (
+    ANNOUNCE,
+    CARRIER,
+    PAYLOAD_VERSION,
+    announcement,
+    is_exactly_once,
+    name_of,
+    queue_of,
+    unpacked,
+)
+from receiver.celery.running import GOES_ON, HOSTNAME, TOLD, Run
+from receiver.celery.transport import Transport
+from receiver.handler.function import Function
+from receiver.handler.origin import ORIGIN, Origin
+from receiver.handler.router import STATES, Router
+from receiver.outbox.insert import by_payload
+from receiver.outbox.keys import key_for
+from receiver.outbox.request import row_of, task_in
+from receiver.outbox.statement import statement_of
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.app.definition import App
+    from receiver.handler.transaction import SyncTransaction, Transaction
+
+_LIMITS: Final = Limits()
+_FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
+_REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
+
+
+class Tasks:
+    """The Celery tasks of an App. Raises SettingsError."""
+
+    def __init__(self, app: App) -> None:
+        self._app, self._celery = app, app.celery
+        self._names: set[str] = set()
+        self._queues: set[str] = set()
+        self._functions = 0
+        self._keeps_value: set[str] = set()
+        self._failures = Router()
+        self._failures.ignore("*")
+        if not isinstance(self._celery.connection_for_write().transport, Transport):
+            problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
+            raise SettingsError("Celery's broker_transport", problem)
+        try:
+            self._celery.loader.init_worker()
+        except Exception as error:  # noqa: BLE001 - the application's modules can do anything
+            problem = f"cannot be imported: {class_name(error)} at {line_of(error)}"
+            raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
+        trace.setup_worker_optimizations(self._celery, HOSTNAME)
+        app.on(CARRIER)(self._pass_on)
+        app.add_body(CARRIER, PAYLOAD_VERSION, Function(self._pass_on))
+
+    def add_new(self) -> None:
+        """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
+        app, celery = self._app, self._celery
+        try:
+            for name in sorted(celery.tasks.keys() - self._names):
+                self._add(celery.tasks[name])
+                self._names.add(name)
+            for queue in sorted(celery.amqp.queues.keys() - self._queues):
+                for name, function in ((CARRIER, self._run), (ANNOUNCE, self._announce)):
+                    app.add_handler(register(function, name, version_of(queue), PAYLOAD_VERSION), queue)
+                self._queues.add(queue)
+            for task, success, function in FUNCTIONS[self._functions :]:
+                if task.name in self._names:
+                    self._attach(celery.tasks[task.name], success, function)
+                self._functions += 1
+        except (InvalidConfiguration, TypeError, ValueError) as error:
+            raise SettingsError("Celery's tasks", f"cannot be used: {error}") from None
+
+    def _add(self, task: Any) -> None:
+        name = name_of(task.name)
+        self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue_of(self._celery, task.name))
+        self._app.on(name, state=_FAILURES)(self._failed)
+        if is_exactly_once(task):
+            self._app.add_body(name, PAYLOAD_VERSION, Function(self._run_body))
+
+    def _attach(self, task: Any, success: bool, function: Any) -> None:
+        if not success:
+            self._failures.on(name_of(task.name))(function)
+        elif is_exactly_once(task):
+            raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS}")
+        else:
+            self._app.on(name_of(task.name), state="SUCCEEDED")(with_result(function, task.run))
+            self._keeps_value.add(task.name)
+
+    def _task_of(self, message: dict[str, Any]) -> Any:
+        if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
+            raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
+        return task
+
+    def _run(self, payload: Raw, context: TaskContext) -> object:
+        message = unpacked(bytes(payload), context.labels)
+        task = self._task_of(message)
+        run = Run(task, message, redelivered=context.attempt_number > 1)
+        run.receive()
+        if is_exactly_once(task):
+            return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload)
+        value = run.execute()
+        if task.name in self._keeps_value:
+            return value
+        with suppress(Unfit, TooLarge):  # Celery allows any value, and nothing here needs it
+            if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
+                return Raw(text.encode())
+        return None
+
+    def _run_body(self, tx: SyncTransaction, event: Event) -> None:
+        message = unpacked(exactly_once.payload_in(event), event.labels)
+        task = self._task_of(message)
+        if end := Run(task, message).execute_body({"tx": tx} if exactly_once.takes_tx(task.run) else {}):
+            writing.write(*announcement(message, **end), key=key_for(ANNOUNCE))
+
+    def _announce(self, payload: Raw, context: TaskContext) -> None:
+        message = unpacked(bytes(payload), context.labels)
+        ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
+        Run(self._task_of(message), message).announce(message["end"])
+
+    async def _failed(self, tx: Transaction, event: Event) -> None:
+        if event.error_code in GOES_ON.values() and event.state != "NEEDS_REVIEW":
+            return
+        by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)  # after a review, so told
+        untold = event.error_code not in TOLD and not by_person
+        for (request,) in await tx.fetch(_REQUEST, {"key": event.key}) if untold else ():
+            if (sent := task_in(request, event.queue_id)).payload_version == PAYLOAD_VERSION:
+                message = unpacked(bytes(sent.payload), event.labels)
+                handler, payload, options = announcement(message, state=event.state, code=event.error_code)
+                await tx.execute(
+                    statement_of(by_payload(row_of(handler, payload, key := key_for(ANNOUNCE), options), key))
+                )
+        await self._failures(tx, event)
+
+    async def _pass_on(self, tx: Transaction, event: Event) -> None:
+        await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
+
+
+tasks_of: Final = cache(Tasks)

@@ -1,0 +1,56 @@
+"""Write a task in the transaction that its sender has open, or else commit it at once."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from kombu.exceptions import OperationalError
+
+from orbit.runtime.extras import load
+from receiver.django.installed import is_configured
+from receiver.handler.current import CURRENT
+from receiver.outbox.insert import by_payload
+from receiver.outbox.request import row_of
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+    from sqlalchemy.orm import Session
+
+    from receiver.outbox.request import Options
+
+_SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
+_ON_LOOP: Final = (
+    "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
+)
+
+
+@contextmanager
+def joining(session: Session | Connection) -> Iterator[None]:
+    """Let the tasks that this block sends commit with a session or connection of SQLAlchemy."""
+    if inspect.iscoroutinefunction(session.execute):
+        raise TypeError("joining() needs a blocking session: use it in a function for `await session.run_sync(...)`")
+    token = _SESSION.set(session)
+    try:
+        yield
+    finally:
+        _SESSION.reset(token)
+
+
+def write(handler: str, payload: object, options: Options, *, key: str) -> None:
+    """Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one."""
+    call, session = CURRENT.get(), _SESSION.get()
+    if call is not None and call.dbapi.on_loop and session is None:
+        raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
+    if session is None and is_configured():
+        row = by_payload(load("receiver.django.outbox:row_in_project")(handler, payload, key, options), key)
+        load("receiver.django.sending:send")(row, OperationalError)
+        return
+    row = by_payload(row_of(handler, payload, key, options), key)
+    if session is None and call is None:
+        load("receiver.outbox.alone:commit")(row, OperationalError)
+    else:
+        (session or call.sync_transaction).execute(load("receiver.outbox.statement:statement_of")(row))  # type: ignore[union-attr]
