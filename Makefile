@@ -105,7 +105,7 @@ share_venv = $(venv)/bin/python -c 'import site; print(f"import site; site.addsi
 $(lowest)/.installed: $(installed) tests/support/lowest.py
 	@$(venv)/bin/python -m venv --clear --without-pip $(lowest)
 	@$(venv)/bin/python -m tests.support.lowest >$(lowest)/constraints.txt
-	@$(pip_lowest) --no-compile --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing]' opentelemetry-sdk >&2
+	@$(pip_lowest) --no-compile --constraint $(lowest)/constraints.txt -e '.[sandbox,tracing,celery]' opentelemetry-sdk >&2
 	@$(share_venv)
 	@touch $@
 

@@ -85,6 +85,8 @@ def announcement(message: Message, **end: object) -> tuple[str, Raw, Options]:
 def packed(message: Message) -> tuple[Raw, dict[str, str]]:
     """Return the payload and the labels of a message."""
     headers = dict(message["headers"])
+    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
+        headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
     short = [name for name in _AS_LABELS if isinstance(headers.get(name), str) and len(headers[name]) <= 128]
     labels = {name: headers.pop(name) for name in short}
     properties = {name: one for name, one in message["properties"].items() if name not in _UNUSED}

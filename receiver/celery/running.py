@@ -28,6 +28,7 @@ from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
 from receiver.celery.messages import Message
+from receiver.celery.writing import holding_successors
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -60,6 +61,7 @@ class Run:
         except Exception as error:
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         self._context = self._request.request_dict | {"is_eager": False} | (received.payload[2] or {})
+        self._hard_s = self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
         self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
         if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
             task.__trace__ = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
@@ -77,14 +79,13 @@ class Run:
     def execute(self) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
-        hard_s = request.time_limits[0] or task.time_limit or conf.task_time_limit
         soft_s = request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit
         request.on_accepted(os.getpid(), time.monotonic())
         try:
-            with time_limits(soft_s, hard_s, SoftTimeLimitExceeded):
+            with holding_successors(self._context), time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded):
                 value, info, runtime, text = trace.trace_task(task, *self._arguments)
         except TimeLimitReached as error:
-            request.on_timeout(False, hard_s)
+            request.on_timeout(False, self._hard_s)
             details = {"exception": "TimeLimitExceeded", "line": portable_line(error)}
             raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, details) from None
         request.on_success((1, value, runtime) if info else (0, text, runtime))
@@ -138,6 +139,8 @@ class Run:
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()
+        elif end["code"] == "EXECUTION_DEADLINE":
+            request.on_timeout(False, self._hard_s)
         else:
             try:
                 raise WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from kombu.transport import virtual
@@ -23,8 +24,8 @@ _CONTROL: Final = (
 _COUNTING: Final = "the outbox cannot count or purge a queue: use `orbit task list` and `orbit task cancel --all`"
 
 
-class NotOffered(NotImplementedError):
-    """Celery has asked for something that only a broker can do. The message says what to use instead."""
+class NotOffered(NotImplementedError, OSError):
+    """Only a broker can do this; the message says what to use. Applications catch OSError for a broker that is away."""
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
@@ -51,7 +52,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
         self._inplace_augment_message(message, exchange, routing_key)
         for queue in sorted(queues):
-            writing.write(*submission(celery, message | {"queue": queue}), key=key_for(name_of(name)))
+            task = submission(celery, message | {"queue": queue})
+            writing.now_or_held(message["headers"], partial(writing.write, *task, key=key_for(name_of(name))))
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""
@@ -64,6 +66,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         raise NotOffered(_COUNTING)
 
     _get = basic_consume
+    client = property(_purge)  # applications take Redis's client for the length of a queue
     _has_queue = _purge  # only a passive declaration asks this, for the number of messages
 
 

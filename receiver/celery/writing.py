@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -23,6 +23,10 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
+_RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
+    "receiver_celery_run", default=None
+)
+_NESTING: Final = "replaced_task_nesting"
 _ON_LOOP: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
@@ -38,6 +42,31 @@ def joining(session: Session | Connection) -> Iterator[None]:
         yield
     finally:
         _SESSION.reset(token)
+
+
+@contextmanager
+def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
+    """Keep the retry or the replacement of a running task until the block ends, and then commit it.
+
+    Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
+    """
+    held: list[Callable[[], None]] = []
+    token = _RUNNING.set((headers, held))
+    try:
+        yield
+    finally:
+        _RUNNING.reset(token)
+    for one in held:
+        one()
+
+
+def now_or_held(headers: Mapping[str, Any], action: Callable[[], None]) -> None:
+    """Call the function that writes a message, unless the message is a successor of the running task."""
+    own, held = _RUNNING.get() or (None, [])
+    if own and (headers["id"] == own["id"] or (headers.get(_NESTING) or 0) > (own.get(_NESTING) or 0)):
+        held.append(action)
+    else:
+        action()
 
 
 def write(handler: str, payload: object, options: Options, *, key: str) -> None:

@@ -1,0 +1,96 @@
+"""`receiver work` with a Celery app."""
+
+import signal
+from asyncio import to_thread
+from contextlib import asynccontextmanager
+
+import pytest
+
+from orbit.sdk import OrbitClient
+from tests.support.processes.waiting import eventually
+from tests.support.receiver import celery_jobs as jobs
+from tests.support.receiver.commands import ran
+from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
+
+APP = "tests.support.receiver.celery_jobs:app"
+
+
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver, shop, monkeypatch):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
+    made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+    return made | {"RECEIVER_HANDLER": APP}
+
+
+@asynccontextmanager
+async def working(variables, *options, **settings):
+    async with ReceiverProcess("work", *options, variables=variables | {"CELERY_JOBS_SETTINGS": repr(settings)}) as one:
+        await one.logged(message("working"))
+        yield one
+
+
+async def ends(shop):
+    rows = await shop.sql("SELECT event->>'$.handler' AS name, event->>'$.state' AS state FROM receiver_inbox")
+    return sorted((row["name"], row["state"]) for row in rows)
+
+
+async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_named(variables, shop):
+    await to_thread(jobs.moody.delay)
+    await to_thread(jobs.crash.delay)
+    async with (
+        working(variables, "--queues", "celery", task_default_rate_limit="1/s") as process,
+        OrbitClient.from_environment(variables) as client,
+    ):
+        assert await eventually(lambda: ends(shop), lambda found: len(found) == 4) == [
+            ("celery.announce", "SUCCEEDED"),
+            ("jobs.crash", "NEEDS_REVIEW"),
+            ("jobs.moody", "CANCELLED"),
+            ("jobs.moody", "FAILED"),
+        ]
+        causes = (await client.list_task_causes()).causes
+    assert [(one.handler, one.cause.partition(":")[0], one.open) for one in causes] == [
+        ("jobs.crash", "EXIT_3", 1),
+        ("jobs.moody", "KeyError at tests/support/receiver/celery_jobs.py", 1),
+    ]
+    (started,) = await process.logged(message("working"))
+    assert (started["concurrency"], started["processes"]) == (2, True)
+    assert any("rate_limit" in line.get("setting", "") for line in process.log)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "settings", [{"result_backend": "rpc://"}, {"broker_transport": "memory"}, {"imports": ["no"]}]
+)
+async def test_a_wrong_setting_is_named_at_the_start(variables, settings):
+    async with ReceiverProcess("work", variables=variables | {"CELERY_JOBS_SETTINGS": repr(settings)}) as process:
+        assert (await process.ended())[0] == 2
+    assert "Celery" in " ".join(process.noise)
+
+
+@pytest.mark.long
+async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_alarm(variables, shop):
+    numbers = range(1, 61)
+    expected = sorted(("", f"{word} {number}") for word in ("added", "credit") for number in numbers)
+    for number in numbers:
+        await to_thread(jobs.credit.delay, number)
+    async with working(variables) as process:
+        await process.logged(outcome("applied"))
+        process.send(signal.SIGKILL)
+        await process.ended()
+    assert len(await shop.notes()) < len(expected), "the kill came too late"
+    async with working(variables):
+        await eventually(lambda: ends(shop), lambda found: len(found) >= 3 * len(numbers), within_s=120)
+    assert await shop.notes() == expected
+
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "notes"):
+        await shop.sql(f"DELETE FROM {table}")
+    (replay,) = await ran("replay --missing", variables=variables)
+    assert replay.code == 0, replay
+    async with working(variables) as process:
+        await eventually(
+            lambda: shop.sql("SELECT state FROM receiver_outbox"),
+            lambda rows: [row["state"] for row in rows] == ["submitted"] * 2 * len(numbers),
+        )
+    assert await shop.notes() == expected
+    assert len(await ends(shop)) == 3 * len(numbers)
+    assert not [line for line in process.log if "payload" in line["message"]]

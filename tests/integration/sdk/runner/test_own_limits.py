@@ -1,0 +1,55 @@
+"""The time limits that a handler in a child sets for itself."""
+
+import json
+import os
+import re
+import signal
+import time
+
+import pytest
+
+from orbit.protocol.http.tasks import TaskState
+from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
+from tests.support.sdk.runners import at_work, ended, quick
+
+
+def limited(given):
+    soft_s, hard_s, work = given
+    try:
+        with time_limits(soft_s, hard_s, TimeoutError):
+            signal.alarm(0)  # the handler's own timer is another one
+            {"sleep": lambda: time.sleep(600), "match": lambda: re.match("(a*)*b", "a" * 99), "none": int}.get(
+                work, lambda: sum(range(10**15))
+            )()
+    except (TimeoutError, TimeLimitReached) as error:
+        return [type(error).__name__, os.getpid()]
+    return ["in time", os.getpid()]
+
+
+@pytest.fixture
+def runner():
+    runner = quick(processes=True, concurrency=1)
+    runner.handler("limited")(limited)
+    return runner
+
+
+async def test_each_limit_interrupts_its_own_task_and_only_a_hard_one_ends_the_child(runner):
+    async with at_work(runner) as platform:
+        given = [[0.05, 600, "sleep"], [0.05, None, "match"], [600, 600, "none"], [None, 0.05, "sleep"], [9, 9, "none"]]
+        tasks = [platform.submit("limited", one) for one in given]
+        assert await ended(platform) == [TaskState.SUCCEEDED] * 5
+    ends, pids = zip(*(platform.tasks[one].result for one in tasks), strict=True)
+    assert ends == ("TimeoutError", "TimeoutError", "in time", "TimeLimitReached", "in time")
+    assert len(set(pids[:4])) == 1
+    assert pids[4] != pids[0]
+
+
+@pytest.mark.long
+async def test_a_child_that_does_not_react_is_killed_and_its_limit_does_not_hit_the_next(runner):
+    async with at_work(runner) as platform:
+        stuck = platform.submit("limited", [None, 0.05, "compute"])
+        platform.submit("limited", [None, None, "none"])
+        assert await ended(platform) == [TaskState.NEEDS_REVIEW, TaskState.SUCCEEDED]
+    (report,) = platform.tasks[stuck].attempts[0].reports
+    assert report.error_code == "EXECUTION_DEADLINE"
+    assert "test_own_limits.py" in json.loads(report.result)["line"]

@@ -1,0 +1,61 @@
+"""The site's own tests of Celery on the outbox."""
+
+import asyncio
+from contextlib import suppress
+
+from asgiref.sync import async_to_sync
+from django.db import connection, connections, transaction
+from django.test import TransactionTestCase
+
+from receiver.django import app
+from receiver.testing import run_tasks_sync, submitted_sync
+from tests.support.django_site.shop.models import Thing
+from tests.support.django_site.wallets.tasks import credit, patient, receipt
+
+
+async def view(name):
+    receipt.delay(name)
+
+
+class Sending(TransactionTestCase):
+    databases = "__all__"
+
+    def names(self):
+        run_tasks_sync(app)
+        return sorted(Thing.objects.values_list("name", flat=True))
+
+    def test_a_task_follows_the_open_transaction_also_through_async_code(self):
+        for name in ("kept", "undone"):
+            with suppress(KeyError), transaction.atomic():
+                receipt.delay(name)
+                async_to_sync(view)(f"async {name}")
+                {"kept": None}[name]
+        self.assertEqual(self.names(), ["receipt for async kept", "receipt for kept"])
+
+    def test_without_a_transaction_it_commits_at_once(self):
+        asyncio.run(view("async"))
+        with transaction.atomic():
+            receipt.delay_on_commit("afterwards")
+        self.assertEqual(self.names(), ["receipt for afterwards", "receipt for async"])
+
+    def test_a_lost_connection_is_replaced(self):
+        with connection.cursor() as own, connections["second"].cursor() as other:
+            own.execute("SELECT CONNECTION_ID()")
+            other.execute("KILL %s", own.fetchone())
+        killed = connection.connection
+        receipt.delay("a")
+        self.assertIsNot(connection.connection, killed)
+        self.assertEqual(self.names(), ["receipt for a"])
+
+    def test_a_retry_outlasts_the_rollback_that_it_causes(self):
+        patient.delay()
+        self.assertEqual(self.names(), ["receipt for 1", "try 1"])
+
+    def test_a_body_commits_with_its_tasks_or_not_at_all(self):
+        credit.delay("a", 1)
+        self.assertEqual(self.names(), ["a", "receipt for a"])
+        before = len(submitted_sync())
+        credit.delay("b", 0)
+        with self.assertRaises(AssertionError):
+            run_tasks_sync(app)
+        self.assertEqual((self.names(), len(submitted_sync())), (["a", "receipt for a"], before + 1))
