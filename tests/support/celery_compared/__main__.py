@@ -1,0 +1,52 @@
+"""Run an application's scenarios on one system, many at once, and write what each has observed to `observed.json`."""
+
+import json
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from importlib import import_module
+
+from tests.support.celery_compared import rows
+from tests.support.celery_compared.catalogue import SCENARIOS
+from tests.support.celery_compared.listeners import sending
+from tests.support.celery_compared.notes import FOLDER
+from tests.support.celery_compared.observe import left_by, without_ids
+from tests.support.celery_compared.workers import APP, WITH_DJANGO, worker
+
+
+def play(name):
+    sending.scenario = name
+    try:
+        return SCENARIOS[name]() or {}
+    except Exception:  # noqa: BLE001
+        return {"broke": traceback.format_exc()}
+
+
+def main():
+    rows.create()
+    app = import_module(APP.partition(":")[0]).app
+    app.set_default()
+    if WITH_DJANGO:
+        import django  # noqa: PLC0415
+        from django.core.management import call_command  # noqa: PLC0415
+
+        django.setup()
+        call_command("migrate", verbosity=0)
+        app.AsyncResult("creates the backend's tables before several processes try it").ready()
+        chapters, queues = ["with_django"], {"main": "celery"}
+    else:
+        chapters = ["workers", "routing", "tasks", "calling", "canvas"]  # the slowest first
+        queues = {"main": "celery,archive", "other": "images,videos,feeds", "rough": "rough"}
+    for chapter in chapters:
+        import_module(f"tests.support.celery_compared.scenarios.{chapter}")
+    app.finalize()
+    names = list(SCENARIOS)
+    with ThreadPoolExecutor(24) as threads, ExitStack() as workers:
+        list(threads.map(lambda one: workers.enter_context(worker(*one)), queues.items()))
+        seen = dict(zip(names, threads.map(play, names), strict=True))
+    # The workers have ended, so no signal and no row is still on its way.
+    observed = {name: json.loads(without_ids(json.dumps(seen[name] | left_by(name)), name)) for name in names}
+    (FOLDER / "observed.json").write_text(json.dumps(observed, indent=1))
+
+
+main()

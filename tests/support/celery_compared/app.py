@@ -1,0 +1,39 @@
+"""The application without Django. Its two systems differ only in the broker."""
+
+import json
+import os
+
+from celery import Celery
+from kombu import Exchange, Queue
+
+from tests.support.celery_compared.broker import BROKER
+
+MEDIA = Exchange("media", type="topic")
+
+
+def route_by_argument(name, args, kwargs, options, task=None, **_):
+    return {"queue": "images"} if name == "where" and args == ("a picture",) else None
+
+
+app = Celery("compared", include=["tests.support.celery_compared.tasks"])
+app.conf.update(
+    BROKER,
+    result_backend=os.environ["COMPARED_REDIS"],
+    result_extended=True,
+    accept_content=["json", "pickle"],
+    result_accept_content=["json"],
+    worker_concurrency=4,
+    worker_prefetch_multiplier=1,
+    worker_lost_wait=1,
+    task_queues=[
+        Queue("celery", routing_key="celery"),
+        Queue("images", MEDIA, routing_key="image.#"),
+        Queue("videos", MEDIA, routing_key="video.*"),
+        Queue("archive", MEDIA, routing_key="*.raw"),
+    ],
+    task_routes=[route_by_argument, {"feeds.*": {"queue": "feeds"}}],
+    task_annotations={"annotated": {"max_retries": 7}},
+    beat_schedule={"often": {"task": "tick", "schedule": 0.5, "args": ["from beat"], "options": {"queue": "feeds"}}},
+)
+# A worker's own settings, such as worker_pool.
+app.conf.update(json.loads(os.environ.get("COMPARED_SETTINGS", "{}")))

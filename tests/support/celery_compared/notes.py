@@ -1,0 +1,49 @@
+"""What the processes of one system note about their signals and hooks, in one file that they all append to."""
+
+import json
+import os
+import threading
+from pathlib import Path
+
+from tests.support.processes.waiting import wait_until
+
+FOLDER = Path(os.environ["COMPARED_FOLDER"])
+WORKER = os.environ.get("COMPARED_WORKER")
+PATIENCE_S = 60
+
+_FILE = FOLDER / "notes.jsonl"
+_read = []
+_offset = 0
+_reading = threading.Lock()
+
+
+def note(what, **facts):
+    line = json.dumps({"what": what, "worker": WORKER, "pid": os.getpid(), **facts})
+    with _FILE.open("ab", buffering=0) as file:
+        file.write(line.encode() + b"\n")
+
+
+def notes(**having):
+    """The notes with these facts, oldest first."""
+    global _offset  # noqa: PLW0603
+    with _reading, _FILE.open("a+b") as file:
+        file.seek(_offset)
+        whole = b"".join(file.read().rpartition(b"\n")[:2])
+        _offset += len(whole)
+        _read.extend(map(json.loads, whole.splitlines()))
+    return [one for one in _read if having.items() <= one.items()]
+
+
+def noted(what, count=1, **having):
+    """Wait for so many notes, and return them."""
+    wait_until(lambda: len(notes(what=what, **having)) >= count, f"{what} {having}", deadline_s=PATIENCE_S)
+    return notes(what=what, **having)
+
+
+def first_time(name):
+    """Whether no process has asked for this name before."""
+    try:
+        (FOLDER / f"{name}.seen").touch(exist_ok=False)
+    except FileExistsError:
+        return False
+    return True

@@ -1,0 +1,74 @@
+"""Collect what a scenario has left: the steps of each task that it caused, their states, and their rows."""
+
+import re
+
+from celery import current_app
+
+from tests.support.celery_compared import rows
+from tests.support.celery_compared.notes import PATIENCE_S, noted, notes
+from tests.support.processes.waiting import wait_until
+
+_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+# How often it looks at the members of its chord depends on the machine.
+_POLLING = "celery.chord_unlock"
+
+
+def outcome(result):
+    """Wait as an application does. Return the value, or the exception as text."""
+    return attempt(lambda: result.get(timeout=PATIENCE_S))
+
+
+def attempt(call):
+    try:
+        return call()
+    except Exception as error:  # noqa: BLE001
+        return f"raises {type(error).__name__}"
+
+
+def ran(result, times=1):
+    """Wait until the task's last signal has been sent, whether it stores a result or not."""
+    noted("task_postrun", times, task_id=result.id)
+    return result
+
+
+def ready(result):
+    wait_until(result.ready, f"the result of {result.id}", deadline_s=PATIENCE_S)
+    return result
+
+
+def left_by(scenario):
+    """Each run of a task under a name such as `add(2, 2)` or `add(2, 2) retry 1`, and `rows`."""
+    sent = [one for one in _sent_by(scenario) if one["task"] != _POLLING]
+    found, first = {}, {}
+    for (task_id, task, retries), one in {(one["task_id"], one["task"], one["retries"]): one for one in sent}.items():
+        label = _label(one)
+        while label in found:
+            label += " again"
+        first.setdefault(task_id, label)
+        # Two workers can run one message at the same time.
+        steps = sorted(notes(task_id=task_id, task=task, retries=retries), key=lambda step: step["worker"] or "")
+        found[label] = [step["step"] for step in steps if "step" in step]
+    found |= {f"state of {label}": current_app.AsyncResult(task_id).state for task_id, label in first.items()}
+    found["rows"] = sorted(value for task_id, value in rows.written() if task_id in first or task_id == scenario)
+    return found
+
+
+def without_ids(text, scenario):
+    """Replace the id of each task with its name, so that references between tasks can be compared."""
+    labels = {one["task_id"]: one["task"] for one in reversed(_sent_by(scenario))}
+    return _ID.sub(lambda found: f"<{labels.get(found[0], 'id')}>", text)
+
+
+def _sent_by(scenario):
+    sent = notes(what="publish", by=scenario)
+    seen = set()
+    for one in sent:
+        if one["task_id"] not in seen:
+            seen.add(one["task_id"])
+            sent += notes(what="publish", by=one["task_id"])
+    # A retry has its first run's parent, or none.
+    return [one for one in notes(what="publish") if one["task_id"] in seen]
+
+
+def _label(sent):
+    return f"{sent['task']}{sent['args']}" + (f" retry {sent['retries']}" if sent["retries"] else "")

@@ -1,0 +1,106 @@
+"""The chapter on Django in Celery's manual, and what its user guide says about transactions."""
+
+import asyncio
+import time
+from contextlib import suppress
+
+import celery
+from django.db import transaction
+
+from tests.support.celery_compared.catalogue import scenario
+from tests.support.celery_compared.notes import notes
+from tests.support.celery_compared.observe import attempt, outcome, ready
+from tests.support.celery_compared.site import celery_app, tasks
+from tests.support.celery_compared.site.models import Written
+
+
+class Undo(Exception):
+    pass
+
+
+@scenario
+def django_delay():
+    return {"got": outcome(tasks.store.delay("plain")), "atomic": outcome(tasks.in_transaction.delay())}
+
+
+@scenario
+def django_delay_and_commit():
+    with transaction.atomic():
+        Written.objects.create(task_id="django_delay_and_commit", value="by the sender")
+        result = tasks.store.delay("by the task")
+    return {"got": outcome(result)}
+
+
+@scenario
+def django_delay_and_rollback():
+    with suppress(Undo), transaction.atomic():
+        tasks.store.delay("sent before a rollback")
+        raise Undo
+    return {"later one": outcome(tasks.store.delay("later"))}
+
+
+@scenario
+def django_delay_on_commit():
+    with transaction.atomic():
+        tasks.store.delay_on_commit("committed")
+        before = len(notes(what="publish", by="django_delay_on_commit"))
+    (sent,) = notes(what="publish", by="django_delay_on_commit")
+    return {"sent before the commit": before, "got": outcome(celery_app.AsyncResult(sent["task_id"]))}
+
+
+@scenario
+def django_delay_on_commit_and_rollback():
+    with suppress(Undo), transaction.atomic():
+        tasks.store.delay_on_commit("never")
+        raise Undo
+    return {"later one": outcome(tasks.store.delay("later"))}
+
+
+@scenario
+def django_get_inside_the_transaction():
+    outcome(tasks.store.delay("the worker is awake"))
+    with transaction.atomic():
+        result = tasks.store.delay("awaited")
+        inside = attempt(lambda: result.get(timeout=10))
+    return {"inside": inside, "after": outcome(result)}
+
+
+@scenario
+def django_delay_in_a_coroutine():
+    async def view():
+        return tasks.store.delay("from a coroutine")
+
+    return {"got": outcome(asyncio.run(view()))}
+
+
+@scenario
+def django_task_rolls_back():
+    return {"got": outcome(tasks.rolls_back.delay())}
+
+
+@scenario
+def django_retry_inside_atomic():
+    return {"got": outcome(tasks.retries_in_atomic.delay())}
+
+
+@scenario
+def django_replace_inside_atomic():
+    return {"got": outcome(tasks.replaced_in_atomic.delay())}
+
+
+@scenario
+def django_connection_is_renewed():
+    broken = [outcome(tasks.breaks_connection.delay(number)) for number in range(3)]
+    return {"broken": broken, "got": outcome(tasks.store.delay("afterwards"))}
+
+
+@scenario
+def django_countdown_in_the_sites_time_zone():
+    began = time.monotonic()
+    result = ready(tasks.store.apply_async(["delayed"], countdown=2))
+    return {"waited": time.monotonic() - began >= 2, "got": outcome(result)}
+
+
+@scenario
+def django_chord_with_a_database_backend():
+    return {"got": outcome(celery.chord(tasks.store.s(n) for n in range(3))(tasks.store.s()))}

@@ -1,0 +1,165 @@
+"""The chapter Workers of Celery's user guide, with time limits and lost processes.
+
+Tasks that end their process go to the queue `rough`, whose worker has nothing else to do.
+"""
+
+from tests.support.celery_compared import tasks
+from tests.support.celery_compared.app import app
+from tests.support.celery_compared.catalogue import scenario
+from tests.support.celery_compared.listeners import OF_WORKERS
+from tests.support.celery_compared.notes import noted, notes
+from tests.support.celery_compared.observe import attempt, outcome, ran
+from tests.support.celery_compared.workers import worker
+
+
+def rough(task, *args, **options):
+    return task.apply_async(args, queue="rough", **options)
+
+
+@scenario
+def signals_and_warm_shutdown():
+    with worker("brief", "brief", worker_concurrency=1) as process:
+        result = tasks.outlasts_shutdown.apply_async(queue="brief")
+        noted("running at the shutdown")
+    sent = [one for one in notes(worker="brief") if one["what"] in OF_WORKERS]
+    return {
+        "got": outcome(result),
+        "exit code": process.returncode,
+        "in the worker": [one["what"] for one in sent if one["pid"] == process.pid],
+        "in its child": [one["what"] for one in sent if one["pid"] != process.pid],
+    } | {f"arguments of {one['what']}": one["arguments"] for one in sent}
+
+
+@scenario
+def max_tasks_per_child():
+    with worker("recycled", "recycled", worker_concurrency=1, worker_max_tasks_per_child=2):
+        for number in range(5):
+            ran(tasks.process.apply_async([number], queue="recycled"))
+    pids = [one["pid"] for one in notes(what="process", worker="recycled")]
+    of_first = [one["what"] for one in notes(pid=pids[0]) if one["what"] in OF_WORKERS]
+    return {"processes": [list(dict.fromkeys(pids)).index(pid) for pid in pids], "signals of the first": of_first}
+
+
+@scenario
+def pool_of_threads():
+    with worker("threads", "threads", worker_pool="threads", worker_concurrency=3) as process:
+        sent = [tasks.meets.apply_async(["met in threads", 3], queue="threads", argsrepr=f"({n})") for n in range(3)]
+        ran(tasks.process.apply_async([0], queue="threads"))
+        met = [outcome(result) for result in sent]
+    (one,) = notes(what="process", worker="threads")
+    return {"met": met, "in the worker's process": one["pid"] == process.pid}
+
+
+@scenario
+def refused_content_and_limits_in_the_settings():
+    with worker("strict", "strict", worker_concurrency=1, accept_content=["json"], task_soft_time_limit=2):
+        tasks.add.apply_async((1, 1), queue="strict", serializer="pickle")
+        return {"limited": outcome(tasks.sleeps.apply_async(queue="strict"))}
+
+
+@scenario
+def task_runs_in_the_main_thread_of_a_child():
+    ran(tasks.process.delay("main"))
+    (one,) = notes(what="process", number="main")
+    initialized = bool(notes(what="worker_process_init", pid=one["pid"]))
+    return {"main thread": one["main_thread"], "after worker_process_init": initialized}
+
+
+@scenario
+def soft_time_limit_caught():
+    return {"got": outcome(rough(tasks.slow, True))}
+
+
+@scenario
+def soft_time_limit_not_caught():
+    return {"got": outcome(rough(tasks.slow, False))}
+
+
+@scenario
+def soft_time_limit_of_a_call():
+    return {"got": outcome(rough(tasks.sleeps, True, soft_time_limit=2))}
+
+
+@scenario
+def hard_time_limit():
+    result = rough(tasks.sleeps, time_limit=2, link_error=tasks.errback.s())
+    return {"got": outcome(result)}
+
+
+@scenario
+def hard_time_limit_and_finally():
+    return {"got": outcome(rough(tasks.sleeps, True, time_limit=2))}
+
+
+@scenario
+def hard_time_limit_after_the_soft_one():
+    return {"got": outcome(rough(tasks.stubborn))}
+
+
+@scenario
+def hard_time_limit_with_blocked_signals():
+    return {"got": outcome(rough(tasks.deaf))}
+
+
+@scenario
+def hard_time_limit_and_own_request_class():
+    result = rough(tasks.watched, 60, time_limit=2)
+    (timeout,) = noted("Request", task_id=result.id, said="on_timeout soft=False timeout=2")
+    return {"got": outcome(result), "Request": timeout["said"]}
+
+
+@scenario
+def crash():
+    return {"got": outcome(rough(tasks.crashes, "early", link_error=tasks.errback.s()))}
+
+
+@scenario
+def crash_with_acks_late():
+    return {"got": outcome(rough(tasks.crashes_late, "late"))}
+
+
+@scenario
+def crash_with_reject_on_worker_lost():
+    return {"got": outcome(rough(tasks.crashes_requeued, "requeued"))}
+
+
+@scenario
+def system_exit():
+    return {"got": outcome(rough(tasks.exits))}
+
+
+@scenario
+def remote_control():
+    return {"ping": attempt(lambda: app.control.ping(["main@compared"], timeout=30))}
+
+
+@scenario
+def revoke():
+    result = tasks.add.apply_async((1, 1), countdown=8)
+    answer = attempt(result.revoke)
+    return {"revoke": answer, "got": outcome(result)}
+
+
+@scenario
+def crash_with_retry_on_worker_lost():
+    return {"got": outcome(rough(tasks.crashes_retried, "retried"))}
+
+
+@scenario
+def soft_time_limit_and_own_request_class():
+    result = rough(tasks.watched, 60, soft_time_limit=2)
+    noted("Request", task_id=result.id, said="on_failure SoftTimeLimitExceeded")
+    return {"got": outcome(result), "Request": [one["said"] for one in notes(what="Request", task_id=result.id)]}
+
+
+@scenario
+def event_loop_and_program_in_a_task():
+    return {"got": outcome(tasks.uses_a_loop_and_a_program.delay())}
+
+
+@scenario
+def solo_pool():
+    with worker("solo", "solo", worker_pool="solo") as process:
+        ran(tasks.process.apply_async([0], queue="solo"))
+    (one,) = notes(what="process", worker="solo")
+    return {"in the worker's process": one["pid"] == process.pid, "main thread": one["main_thread"]}
