@@ -43,9 +43,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
             raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
         if unknown := sorted(set(app.queues or ()) - app.queue_names):
-            _log.warning(
-                "no route names these queues, so they only get calls that name them", queues=", ".join(unknown)
-            )
+            _log.warning("queues without a route", queues=", ".join(unknown))
         for queue in unknown:
             celery.amqp.queues.add(celery.amqp.queues.new_missing(queue))
         pool = ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool)

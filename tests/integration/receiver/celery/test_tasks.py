@@ -7,6 +7,7 @@ from celery import chain
 from kombu.exceptions import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession
 
+from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import InvalidRequest
 from receiver import Router
 from receiver.celery import app_of, joining
@@ -49,8 +50,8 @@ async def test_a_sender_replaces_a_lost_connection_and_says_when_it_has_none(sho
     await disconnect(receiver.dsns.admin, shop.run_dsn.user)
     await to_thread(jobs.add.delay, 2, 2)
     assert len(await submitted(dsn=shop.dsn)) == 2
-    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.run_dsn.with_account(shop.run_dsn.user, "wrong").render())
-    with pytest.raises(OperationalError, match="1045"):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.run_dsn.with_host("127.0.0.1", free_port()).render())
+    with pytest.raises(OperationalError, match="not confirmed"):
         await to_thread(jobs.add.delay, 3, 3)
 
 
