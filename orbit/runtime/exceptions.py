@@ -11,6 +11,7 @@ import sys
 import sysconfig
 import traceback
 from pathlib import Path
+from types import FrameType
 from typing import Any, Final
 
 CLASS_NAME_MAX: Final = 128
@@ -78,8 +79,21 @@ def line_of(error: BaseException) -> str:
 
     Of a group, this is the line of its first member.
     """
+    return line_among([line for line, _ in _stack(error)])
+
+
+def module_of(error: BaseException) -> str | None:
+    """Return the name of the module that has `line_of`, or None if the exception was never raised."""
+    frame = dict(_stack(error)).get(line_of(error))
+    if frame is None:
+        return None
+    name = dict.get(frame.f_globals, "__name__")
+    return name if type(name) is str else ""
+
+
+def _stack(error: BaseException) -> list[tuple[str, FrameType]]:
     trace = traceback_of(members(error)[0])
-    return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in traceback.walk_tb(trace)])
+    return [(f"{frame.f_code.co_filename}:{number}", frame) for frame, number in traceback.walk_tb(trace)]
 
 
 def portable_line(error: BaseException) -> str:

@@ -232,8 +232,7 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
         async with OrbitClient(settings.url, settings.credentials) as client:
             database = await check_binding(client, lane, settings)
     except BindingRefused as error:
-        detail, _, todo = str(error).rpartition("; ")
-        return Check(State.FAILED, name, detail, todo)
+        return Check(State.FAILED, name, error.reason, error.todo)
     except expected() as error:
         return Check(State.FAILED, name, sentence(error))
     if database.unusable is not None:

@@ -121,8 +121,8 @@ async def _check_database(
         acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
         if acknowledged.deliveries:
             raise BindingRefused(
-                f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name};"
-                " correct RECEIVER_NAME, or confirm it with: receiver bind"
+                f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name}",
+                "correct RECEIVER_NAME, or confirm it with: receiver bind",
             )
     await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
     if settings.handler is not None:

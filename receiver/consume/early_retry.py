@@ -97,7 +97,8 @@ class EarlyRetry:
         unknown = {
             one.event_id: one.delivery_id
             for one in await self._quarantine.waiting(2 * MOST)
-            # A stored detail begins with the class of the exception, in all releases.
+            # This is a stored format: in all releases, a detail begins with the class of the exception. The row may be
+            # an older release's, which would not fill a column of its own.
             if one.delivery_id in delivery_ids and one.event_id and one.detail.startswith(NoRoute.__name__)
         }
         if not unknown:

@@ -27,7 +27,7 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
-from orbit.runtime.exceptions import notes_of, traceback_of
+from orbit.runtime.exceptions import module_of, notes_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
@@ -64,7 +64,7 @@ _MOVED_MOST: Final = 3
 A function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
 
-_NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
+_NOT_THEIRS: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
 
 _log: Final = get_logger(__name__)
 
@@ -228,7 +228,7 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
         reason = reason or "the account lacks a privilege: GRANT it"
     if errno is not None:
         reason = reason or outbox_advice(cause) or meaning(errno)
-    line = line_of(failure)
-    if traceback_of(members(failure)[0]) is None or any(part in line for part in _NOT_THEIRS):
+    line, module = line_of(failure), module_of(failure)
+    if module is None or f"{module}.".startswith(_NOT_THEIRS):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)

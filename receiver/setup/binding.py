@@ -44,7 +44,6 @@ NAME_HANDLER: Final = (
 OLDER_NODE: Final = "this version of Orbit cannot bind subscriptions"
 UNNOTICED: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
-_NO_ROWS: Final = "so your rows would not be written"
 # With the port, because servers that were copied from one data directory share their UUID.
 _LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
 
@@ -54,7 +53,15 @@ _log: Final = get_logger(__name__)
 
 
 class BindingRefused(Exception):
-    """The name, the database or the handler is not that of the subscription's receiver. No event was taken."""
+    """The name, the database or the handler is not that of the subscription's receiver. No event was taken.
+
+    `reason` says what differs, and `todo` what to do about it. The message has both.
+    """
+
+    def __init__(self, reason: str = "", todo: str = "") -> None:
+        super().__init__(f"{reason}; {todo}" if todo else reason)
+        self.reason = reason
+        self.todo = todo
 
 
 class Database(NamedTuple):
@@ -74,15 +81,20 @@ class Database(NamedTuple):
         return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
 
 
-def refusal(bound: Binding | None, database: Database, *, name: str, handler: bool) -> str | None:
+def refusal(bound: Binding | None, database: Database, *, name: str, handler: bool) -> BindingRefused | None:
     """Return why this receiver must not store the subscription's events, or None. No I/O."""
     if bound is not None and bound.name != name:
-        return f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
+        reason = f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
+        return BindingRefused(reason, REBIND)
     if bound is not None and not database.matches(bound):
         unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
-        return f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
+        reason = f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
+        return BindingRefused(reason, REBIND)
     if not handler and (database.handler or (bound is not None and bound.handler)):
-        return f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, {_NO_ROWS}"
+        reason = (
+            f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, so your rows would not be written"
+        )
+        return BindingRefused(reason, NAME_HANDLER)
     return None
 
 
@@ -147,7 +159,7 @@ async def rebind(
     """Replace the subscription's binding with these settings. With an older Orbit, change only the database."""
     database = await read_database(lane, settings)
     if database.unusable is not None:
-        raise BindingRefused(f"{database.unusable}; {MIGRATE}")
+        raise BindingRefused(database.unusable, MIGRATE)
     await _require_own_name(lane, settings)
     database_id = database.database_id or await _remember(lane, settings, new_id(), handler=None)
     request = _request(settings, database_id, database.location)
@@ -186,7 +198,8 @@ async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) ->
         if subscription_id != settings.subscription_id and settings.consumer_name in other.others:
             raise BindingRefused(
                 f"{settings.consumer_name} is an earlier name of the receiver {other.current}, which would skip the"
-                " results that are stored under it; choose another RECEIVER_NAME"
+                " results that are stored under it",
+                "choose another RECEIVER_NAME",
             )
 
 
@@ -225,8 +238,8 @@ async def unless_older(call: Awaitable[T]) -> T | None:
 
 
 def _require(bound: Binding | None, database: Database, settings: ConsumeSettings) -> None:
-    if reason := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
-        raise BindingRefused(f"{reason}; {NAME_HANDLER if reason.endswith(_NO_ROWS) else REBIND}")
+    if refused := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
+        raise refused
 
 
 def _request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:

@@ -41,6 +41,15 @@ async def test_results_go_to_the_function_of_their_type_and_state(receiver, lane
     assert await notes(receiver) == {"paid 0", "failed 1", "paid 4", "paid 5"}
 
 
+async def test_a_project_in_a_folder_named_like_a_library_keeps_its_line(receiver, lane):
+    file, module = "/srv/sqlalchemy/shop.py", {"__name__": "shop"}
+    exec(compile("def paid(tx, event):\n    pass\n    raise KeyError", file, "exec"), module)
+    results = Router()
+    results.on("charge")(module["paid"])
+    (failed,) = await apply_together(receiver, results, [event_of(1, handler="charge")])
+    assert failed.line == f"{file}:3"
+
+
 async def test_routes_that_could_hide_or_double_a_function_are_refused():
     def function(transaction, event):
         pass

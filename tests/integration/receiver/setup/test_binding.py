@@ -16,8 +16,9 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import not_found
 from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
+from receiver.commands.doctor import diagnose
 from receiver.settings import load_consume
-from receiver.setup.binding import bind
+from receiver.setup.binding import REBIND, bind
 from receiver.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
@@ -103,6 +104,15 @@ async def test_one_command_changes_the_binding(ran, variables, staging):
     await start(moved)
     with pytest.raises(BindingRefused):
         await start(variables)
+
+
+async def test_doctor_keeps_the_whole_advice_apart_from_the_reason(variables):
+    await start(variables)
+    with pytest.raises(BindingRefused) as refused:
+        await start(variables | NAME)
+    (check,) = [one async for one in diagnose(variables | NAME) if one.check == "binding"]
+    assert (check.detail, check.advice) == (refused.value.reason, REBIND)
+    assert str(refused.value) == f"{check.detail}; {check.advice}"
 
 
 async def test_of_receivers_that_all_saw_a_free_subscription_one_database_wins(variables, receiver, staging):
