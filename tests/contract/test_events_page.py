@@ -12,9 +12,9 @@ from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import RULES, Event, Presence
 from orbit.protocol.session.frame import ACK, ERROR
 from tests.support.contract.corpus import SchemaCorpus
-from tests.support.contract.pages import Conversation, Page, replay
+from tests.support.contract.pages import EVENTS_PAGE, Conversation, replay
 
-PAGE = Page("reference/protocol-events.md")
+PAGE = EVENTS_PAGE
 CORPUS = SchemaCorpus(Path(schemas.__file__).with_name("events.schema.json"))
 VOCABULARY = event_frames.VOCABULARY
 CONVERSATIONS = PAGE.conversations(VOCABULARY)

@@ -16,7 +16,7 @@ START = """
 import receiver
 from models import DSN, Base, Order, Session, engine
 from receiver.testing import run_tasks_sync
-from shop import app, export, remind
+from shop import app, export, notify, remind
 
 Base.metadata.create_all(engine)
 receiver.metadata.create_all(engine)
@@ -46,6 +46,34 @@ def python(tmp_path, receiver):
 
 def test_the_test_with_fastapi_passes(python):
     assert "1 passed" in python("-m", "pytest", "test_web.py")[-1]
+
+
+def test_a_refused_connection_is_retried_until_the_task_succeeds(python):
+    program = """
+with Session.begin() as session:
+    session.execute(notify.statement("order-1"))
+(event,) = run_tasks_sync(app, dsn=DSN, raise_errors=False)
+print(event.state, event.result)
+"""
+    assert python("-c", START + program) == ["SUCCEEDED 3"]
+
+
+def test_the_two_processes_divide_the_tasks(python):
+    program = """
+for app.queues in ("slow", "default"):
+    print(*sorted(one.handler for one in app.taken()))
+"""
+    assert python("-c", START + program) == ["shop.report", "shop.charge shop.export shop.notify shop.remind"]
+
+
+def test_a_waiting_task_with_the_old_payload_runs(python):
+    program = """
+with Session.begin() as session:
+    session.execute(receiver.outbox.task("shop.report", {"month": "2026-01"}, key="old"))
+(event,) = run_tasks_sync(app, dsn=DSN)
+print(event.result_as(str))
+"""
+    assert python("-c", START + program) == ["2026-01.en.pdf"]
 
 
 def test_only_an_unpaid_order_is_reminded(python):

@@ -64,6 +64,7 @@ class Page:
 
 
 WORKER_PAGE = Page("reference/protocol.md", "../tests/contract/worker-conversations.md")
+EVENTS_PAGE = Page("reference/protocol-events.md", "../tests/contract/consumer-conversations.md")
 
 
 def replay(vocabulary: Vocabulary, conversation: Conversation) -> tuple[list[Push], tuple[str, ...]]:

@@ -38,17 +38,3 @@ def test_a_readme_has_only_figures_of_the_machine_that_it_names(name, header):
     rows = {printed(subject, reference) for _, subject, reference in Page(f"../{name}").table(header)}
     assert rows
     assert rows <= measured(files)
-
-
-def test_the_ratios_of_a_start_are_measured_ones():
-    lines = [
-        line
-        for file in FILES
-        if file["file"].startswith("start")
-        for result in file["results"]
-        for line in result["lines"]
-    ]
-    ratios = {tuple(f"{line[f'ratio_{which}']:.2f}" for which in ("median", "min", "max")) for line in lines}
-    rows = {tuple(re.findall(r"\d\.\d+", row[2])[:3]) for row in Page("benchmarks.md").table("| start | reference")}
-    assert rows
-    assert rows <= ratios

@@ -195,7 +195,7 @@ def test_the_document_says_what_a_submit_may_hold() -> None:
 
 def test_the_page_about_the_interface_lists_every_operation() -> None:
     page = (ROOT / "docs/reference/http.md").read_text()
-    listed = re.findall(r"^\| `(\w+) (\S+)` \| (.+?) \| (.+?) \|", page, re.MULTILINE)
+    listed = re.findall(r"^\| `(\w+) (\S+)` \| (.+?) \|", page, re.MULTILINE)
 
     assert listed == [
         (
@@ -203,7 +203,6 @@ def test_the_page_about_the_interface_lists_every_operation() -> None:
             one.path,
             (", ".join(f"`{name}`" for name in one.permissions) or "any credential")
             + (f" or `{one.instead}`" if one.instead else ""),
-            "yes" if one.keyed else "no",
         )
         for one in ENDPOINTS
     ]

@@ -16,7 +16,7 @@ from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.worker import frames as worker_frames
 from orbit.server.wake import subscription_key
 from tests.support.contract.examples import Names
-from tests.support.contract.pages import WORKER_PAGE, Conversation, Page
+from tests.support.contract.pages import EVENTS_PAGE, WORKER_PAGE, Conversation
 from tests.support.platform.rows import rows
 from tests.support.wire import events_client, worker_client
 from tests.support.wire.client import DEADLINE_S
@@ -34,7 +34,7 @@ QUEUE = "0a1b2c3d4e5f60718293a4b5c6d7e8f9"
 SUBSCRIPTION = "5b1f7c0e9d2a4c38b6a1f0e2d3c4b5a6"
 TASK = "70000000000000000000000000000001"
 A_TASK, LOST, AGAIN, ZOMBIE, REFUSED = WORKER_PAGE.conversations(worker_frames.VOCABULARY)
-CONSUMED, RECONNECTED, UNKNOWN = Page("reference/protocol-events.md").conversations(event_frames.VOCABULARY)
+CONSUMED, RECONNECTED, UNKNOWN = EVENTS_PAGE.conversations(event_frames.VOCABULARY)
 
 
 class Talk:
