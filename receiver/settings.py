@@ -6,7 +6,6 @@ The messages name the variable, but not its value.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +20,6 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
-from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
 from receiver.handler.function import as_handler, is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
@@ -247,9 +245,6 @@ def _url(variables: Mapping[str, str]) -> str:
 
 def _handler(variables: Mapping[str, str]) -> OnResult | None:
     name = Environment(variables).optional(VARIABLE)
-    with suppress(NotFound):
-        if name and (app := as_handler(found := load_named(name))) is not found:
-            return check_handler(app)
     return None if name is None else load_handler(name)
 
 

@@ -19,11 +19,11 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
-from orbit.sdk.usercode.named import is_named
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.run import FAILURE, fail, read_located, run, say
 from receiver.consume.run import find_subscription
+from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import Kind
 from receiver.observe import mistakes
 from receiver.restore.fence import Fence
@@ -137,7 +137,7 @@ async def _warn_of_dangers(
         await mistakes.note_handler(lane, settings, ())
         return
     usual = await mistakes.usual_handler(lane, settings)
-    if usual and usual != UNNAMED and not is_named(settings.handler, usual):
+    if usual and usual != UNNAMED and not is_handler_named(settings.handler, usual):
         _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
     earlier = (await names_of(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.

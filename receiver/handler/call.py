@@ -36,7 +36,7 @@ from receiver.handler import running
 from receiver.handler.awaits import free_forgotten
 from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
-from receiver.handler.function import Function, unsuitable
+from receiver.handler.function import Function, as_handler, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
@@ -72,7 +72,7 @@ _log: Final = get_logger(__name__)
 def load_handler(name: str) -> OnResult:
     """Import the function `package.module:function`, also from the current folder. Raises SettingsError."""
     try:
-        found = load_named(name)
+        found = as_handler(load_named(name))
     except NotFound as error:
         raise SettingsError(VARIABLE, str(error)) from None
     if problem := unsuitable(found):

@@ -184,7 +184,8 @@ class Attempts:
         """Handle a request to cancel exactly this attempt, but no other attempt of the same task."""
         live = self._live.get(cancellation.identity)
         if live is not None:
-            _log.info("attempt %s: somebody asked to cancel its task", cancellation.attempt_id)
+            if live.call is None or live.running:  # afterwards, it may be the runner itself that has asked
+                _log.info("attempt %s: somebody asked to cancel its task", cancellation.attempt_id)
             live.cancel()
 
     def drain(self) -> None:
