@@ -27,7 +27,7 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
-from orbit.runtime.exceptions import notes_of, traceback_of
+from orbit.runtime.exceptions import module_of, notes_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
@@ -36,7 +36,7 @@ from receiver.handler import running
 from receiver.handler.awaits import free_forgotten
 from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
-from receiver.handler.function import Function, unsuitable
+from receiver.handler.function import Function, as_handler, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
@@ -64,7 +64,7 @@ _MOVED_MOST: Final = 3
 A function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
 
-_NOT_THEIRS: Final = ("/sqlalchemy/", "/pymysql/", "/aiomysql/", "/django/db/", "/receiver/handler/")
+_NOT_THEIRS: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
 
 _log: Final = get_logger(__name__)
 
@@ -72,7 +72,7 @@ _log: Final = get_logger(__name__)
 def load_handler(name: str) -> OnResult:
     """Import the function `package.module:function`, also from the current folder. Raises SettingsError."""
     try:
-        found = load_named(name)
+        found = as_handler(load_named(name))
     except NotFound as error:
         raise SettingsError(VARIABLE, str(error)) from None
     if problem := unsuitable(found):
@@ -228,7 +228,7 @@ def _failed(function: Function, event: Event, failure: BaseException) -> Handler
         reason = reason or "the account lacks a privilege: GRANT it"
     if errno is not None:
         reason = reason or outbox_advice(cause) or meaning(errno)
-    line = line_of(failure)
-    if traceback_of(members(failure)[0]) is None or any(part in line for part in _NOT_THEIRS):
+    line, module = line_of(failure), module_of(failure)
+    if module is None or f"{module}.".startswith(_NOT_THEIRS):
         line = function.line or line  # the function had already returned, as at the flush, or has caught the error
     return HandlerFailed(event.event_id, class_name(failure), line, errno, reason, failure)
