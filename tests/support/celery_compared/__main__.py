@@ -1,6 +1,7 @@
 """Run an application's scenarios on one system, many at once, and write what each has observed to `observed.json`."""
 
 import json
+import os
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -23,6 +24,7 @@ def play(name):
 
 
 def main():
+    os.nice(10)  # MySQL and the node come first, because they have time limits
     rows.create()
     app = import_module(APP.partition(":")[0]).app
     app.set_default()
@@ -41,7 +43,7 @@ def main():
         import_module(f"tests.support.celery_compared.scenarios.{chapter}")
     app.finalize()
     names = list(SCENARIOS)
-    with ThreadPoolExecutor(24) as threads, ExitStack() as workers:
+    with ThreadPoolExecutor(16) as threads, ExitStack() as workers:
         list(threads.map(lambda one: workers.enter_context(worker(*one)), queues.items()))
         seen = dict(zip(names, threads.map(play, names), strict=True))
     # The workers have ended, so no signal and no row is still on its way.

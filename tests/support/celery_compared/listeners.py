@@ -47,7 +47,7 @@ def _published(sender, headers, exchange, routing_key, **_):
 
 @signals.task_received.connect
 def _received(request, **_):
-    note("task_received", task_id=request.id, said=[request.name, list(request.args)])
+    note("task_received", task_id=request.id, said=[request.name, request.argsrepr])
 
 
 @signals.task_unknown.connect

@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+from collections import defaultdict
 from pathlib import Path
 
 from tests.support.processes.waiting import wait_until
@@ -12,7 +13,8 @@ WORKER = os.environ.get("COMPARED_WORKER")
 PATIENCE_S = 60
 
 _FILE = FOLDER / "notes.jsonl"
-_read = []
+_read = defaultdict(list)
+"""All notes under None, and again by what they are about, because many threads keep asking."""
 _offset = 0
 _reading = threading.Lock()
 
@@ -30,8 +32,10 @@ def notes(**having):
         file.seek(_offset)
         whole = b"".join(file.read().rpartition(b"\n")[:2])
         _offset += len(whole)
-        _read.extend(map(json.loads, whole.splitlines()))
-    return [one for one in _read if having.items() <= one.items()]
+        for one in map(json.loads, whole.splitlines()):
+            _read[None].append(one)
+            _read[one["what"]].append(one)
+    return [one for one in _read[having.get("what")] if having.items() <= one.items()]
 
 
 def noted(what, count=1, **having):

@@ -40,7 +40,7 @@ def running_redis(folder):
         end(server)
 
 
-async def observe(folder, mysql, redis, *, with_django, orbit=None):
+async def observe(folder, mysql, redis, with_django, orbit):
     """Return the observations of one application by scenario. `orbit` is a node and its DSN; without it, Redis is the
     broker."""
     folder.mkdir()
@@ -60,7 +60,7 @@ async def observe(folder, mysql, redis, *, with_django, orbit=None):
     with (folder / "sender.log").open("wb") as log:
         sender = spawn(command, environ=variables, folder=ROOT, stdout=log, stderr=subprocess.STDOUT)
     try:
-        assert await asyncio.to_thread(sender.wait, 200) == 0, tail(folder / "sender.log", lines=60)
+        assert await asyncio.to_thread(sender.wait, 280) == 0, tail(folder / "sender.log", lines=60)
     finally:
         end(sender)
     return json.loads((folder / "observed.json").read_text())

@@ -203,7 +203,7 @@ WITH_REDIS = {
     "get_inside_a_task": {"got": "raises RuntimeError", "child": 3, "rows": ["1 + 2"]},
     "get_inside_a_task_if_allowed": {"got": 3, "rows": ["1 + 2"]},
     "signals_of_publishing": {"got": "added by a signal", "after": [["traced", "", "celery"]]},
-    "signal_task_received": {"task_received": [["echo", ["received"]]]},
+    "signal_task_received": {"task_received": [["echo", "('received',)"]]},
     # Calling
     "json_arguments": {
         "got": "(None, 1.0, 1180591620717411303424, [1, [2]], \"é😀\\x00'\\\\\") {'z': {'1': True}, 'a': inf}"

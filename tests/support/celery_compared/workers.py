@@ -3,7 +3,8 @@
 import json
 import os
 import sys
-from contextlib import contextmanager
+import threading
+from contextlib import ExitStack, contextmanager
 
 from orbit.sandbox.processes.child import end, spawn
 from tests.support.celery_compared.broker import ON_OUTBOX
@@ -12,6 +13,9 @@ from tests.support.processes.waiting import wait_until
 
 WITH_DJANGO = "DJANGO_SETTINGS_MODULE" in os.environ
 APP = "tests.support.celery_compared.site.app:app" if WITH_DJANGO else "tests.support.celery_compared.app:app"
+
+_STARTING = threading.Semaphore(2)
+"""Many programs that start at once would leave MySQL no time to answer."""
 
 
 @contextmanager
@@ -40,9 +44,9 @@ def worker(name, queues, **settings):
         command = ("-m", "django", "receiver", "work", "--queues", queues)
     else:
         command = ("cmd/receiver", "work", APP, "--queues", queues)
-    with program(name, *command, settings=settings) as process:
-        wait_until(
-            lambda: notes(what="worker_ready", worker=name) or process.poll() is not None, name, deadline_s=PATIENCE_S
-        )
+    with ExitStack() as running:
+        with _STARTING:
+            process = running.enter_context(program(name, *command, settings=settings))
+            wait_until(lambda: notes(what="worker_ready", worker=name) or process.poll(), name, deadline_s=PATIENCE_S)
         assert process.poll() is None, log_of(name)
         yield process

@@ -13,7 +13,7 @@ import pytest
 from tests.support.celery_compared.systems import observe, running_redis
 from tests.support.celery_compared.with_redis import WITH_REDIS
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]  # the first test waits for all scenarios
 
 
 def began(*args):
@@ -124,19 +124,18 @@ def redis(tmp_path_factory):
 async def observed(tmp_path_factory, redis, mysql, node, platform_dsn):
     """The observations with Redis and with the outbox, each by scenario."""
     folder = tmp_path_factory.mktemp("compared")
-    runs = {
-        "redis": {"with_django": False},
-        "redis-django": {"with_django": True},
-        "outbox": {"with_django": False, "orbit": (node, platform_dsn)},
-        "outbox-django": {"with_django": True, "orbit": (node, platform_dsn)},
-    }
-    async with asyncio.TaskGroup() as group:
-        running = [
-            group.create_task(observe(folder / name, mysql, f"{redis}/{number}", **how))
-            for number, (name, how) in enumerate(runs.items())
-        ]
-    found = [one.result() for one in running]
-    return found[0] | found[1], found[2] | found[3]
+
+    async def on(system, databases, orbit=None):
+        async with asyncio.TaskGroup() as group:
+            plain, django = (
+                group.create_task(
+                    observe(folder / f"{system}-{name}", mysql, f"{redis}/{number}", name == "django", orbit)
+                )
+                for name, number in zip(("plain", "django"), databases, strict=True)
+            )
+        return plain.result() | django.result()
+
+    return await on("redis", (0, 1)), await on("outbox", (2, 3), (node, platform_dsn))
 
 
 def steady(name, observation):
