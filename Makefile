@@ -148,17 +148,21 @@ test-plugins: .cache/plugins/.installed ## Compare a handler's transaction with 
 	@pytest -q $(plugins)
 
 django_sites := .cache/django-oldest .cache/django-newest
+.cache/django-newest/.backport: .cache/django-newest/.installed
+	@$(pip_site) django-tasks >&2
+	@touch $@
 .PHONY: test-django
-test-django: test-plugins $(django_sites:=/.mysqlclient) ## Test the plugins, and the oldest and newest Django with both drivers
+test-django: test-plugins $(django_sites:=/.mysqlclient) .cache/django-newest/.backport ## Test the plugins, and the oldest and newest Django with both drivers
 	@for site in $(django_sites); do for driver in PyMySQL mysqlclient; do \
 	  echo "Django $$($$site/bin/python -m django --version) with $$driver"; \
 	  SITE_PYTHON=$(CURDIR)/$$site/bin/python SITE_DRIVER=$$driver pytest -q tests/integration/receiver/test_django.py || exit; \
 	done; done
-	@for driver in PyMySQL mysqlclient; do \
-	  echo "django.tasks with $$driver"; \
-	  SITE_PYTHON=$(CURDIR)/.cache/django-newest/bin/python SITE_DRIVER=$$driver \
-	    pytest -q tests/integration/receiver/check_django_tasks.py || exit; \
+	@for pair in django.tasks:PyMySQL django.tasks:mysqlclient django_tasks:mysqlclient; do \
+	  echo "$${pair%:*} with $${pair#*:}"; \
+	  SITE_PYTHON=$(CURDIR)/.cache/django-newest/bin/python SITE_TASKS=$${pair%:*} SITE_DRIVER=$${pair#*:} \
+	    pytest -q tests/integration/receiver/test_django_tasks.py || exit; \
 	done
+	@SITE_PYTHON=$(CURDIR)/.cache/django-newest/bin/python pytest -q tests/integration/receiver/check_django_6.py
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4

@@ -11,6 +11,7 @@ outbox        submits a task inside `atomic`
 tasks         names the backend for `django.tasks`, and can be imported with any version of Django
 backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`
+task_apis     tells `django.tasks` from its backport
 migrations/   the receiver's tables, which `tables` creates
 under_test    the same tables in Django's tests
 """

@@ -1,4 +1,4 @@
-"""The backend for `django.tasks`. It writes into the outbox, and the project's App runs its tasks."""
+"""The backend for `django.tasks` and its backport. It writes into the outbox, and the project's App runs its tasks."""
 
 from __future__ import annotations
 
@@ -12,13 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
-from django.tasks import Task, TaskContext, TaskResult
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
-from django.tasks.signals import task_enqueued, task_finished, task_started
 from django.utils import timezone
-from django.utils.json import normalize_json
 
 from orbit import sdk
 from orbit.protocol.http.tasks import LABELS_MAX
@@ -31,12 +27,15 @@ from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import task_results
 from receiver.django.installed import APP, alias
 from receiver.django.project import app
-from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started
+from receiver.django.task_apis import calling_api, default_api
+from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
 from receiver.handler.origin import NotDerivable
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
+    from django.tasks import Task, TaskResult
+
     from receiver.app.task import Task as AppTask
 
 # Django's tasks have no time limits, so these are the longest that Orbit allows.
@@ -57,7 +56,7 @@ _DEFINING: Final = threading.Lock()
 """Django makes its backends anew in each thread."""
 
 
-class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
+class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
     """Enqueues a task if, and only if, the open transaction commits. `manage.py receiver work` runs it."""
 
     supports_defer = True
@@ -66,23 +65,34 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
     supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        """Raises InvalidTaskBackend for an option that the backend does not have."""
+        """Raises InvalidTaskBackend for an option that the backend does not have.
+
+        Django and the backport each make their own instance, which answers with the classes and signals of its maker.
+        """
         super().__init__(alias, params | {"OPTIONS": params.get("OPTIONS") or {}})
+        try:
+            self._api = api = calling_api()
+        except ImportError as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
+        if type(self).task_class is default_api().base.Task:  # a subclass may have its own
+            self.task_class = api.base.Task
         where = f"TASKS[{alias!r}]['OPTIONS']"
         if not isinstance(self.options, Mapping):
-            raise InvalidTaskBackend(f"{where} must be a dict")
+            raise api.InvalidTaskBackend(f"{where} must be a dict")
         if unknown := self.options.keys() - _OPTIONS:
-            raise InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
+            raise api.InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
         if not isinstance(self.options.get("idempotent", False), bool):
-            raise InvalidTaskBackend(f"{where}: idempotent must be True or False")
+            raise api.InvalidTaskBackend(f"{where}: idempotent must be True or False")
         labels = self.options.get("labels") or {}
         if not isinstance(labels, Mapping) or len(labels.keys() | _OWN_LABELS) > LABELS_MAX:
             most = LABELS_MAX - len(_OWN_LABELS)
-            raise InvalidTaskBackend(f"{where}: labels must be a dict of at most {most}, beside task and queue_name")
+            raise api.InvalidTaskBackend(
+                f"{where}: labels must be a dict of at most {most}, beside task and queue_name"
+            )
         try:
             self.retry_on = classes_of(self.options.get("retry_on"))
         except sdk.InvalidConfiguration as error:
-            raise InvalidTaskBackend(f"{where}: {error}") from None
+            raise api.InvalidTaskBackend(f"{where}: {error}") from None
         self._tasks = {name: _task_of(_queue_for(name)) for name in self.queues}
 
     def check(self, **_: object) -> list[checks.Error]:
@@ -95,13 +105,21 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
         return []
 
+    def validate_task(self, task: Task) -> None:
+        """Raises the InvalidTask of the caller's package."""
+        if self._api is default_api():
+            super().validate_task(task)
+        else:
+            self._api.BaseTaskBackend.validate_task(self, task)
+
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Write the task into the outbox. Raises InvalidTask, TypeError, and InvalidRequest beyond Orbit's limits."""
         self.validate_task(task)
+        api = self._api
         call = Enqueued(
             task=task.module_path,
-            args=normalize_json(args),
-            kwargs=normalize_json(kwargs),
+            args=api.normalize_json(args),
+            kwargs=api.normalize_json(kwargs),
             backend=self.alias,
             queue_name=task.queue_name,
             priority=int(task.priority),
@@ -109,9 +127,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             enqueued_at=timezone.now(),
         )
         key = _key_for(call.task)
-        result = ready(str(key), call)
+        result = ready(api, str(key), call)
         if result.task.func is not task.func:
-            raise InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
+            raise api.InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
         start = task.run_after
         if start is not None and timezone.is_naive(start):
             start = timezone.make_aware(start, timezone.get_default_timezone())
@@ -119,12 +137,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
         with nullcontext() if connections[alias()].in_atomic_block else transaction.atomic(using=alias()):
             # With empty QUEUES, Django allows any name, which no worker could know.
             self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
-        task_enqueued.send(type(self), task_result=result)
+        api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
         """Read the receiver's tables. Raises TaskResultDoesNotExist, and InvalidTask if the task has left the code."""
-        return task_results.read(result_id)
+        return task_results.read(self._api, result_id)
 
     def _options(self, path: str, queue_name: str) -> Any:
         labels = {"task": path[-_LABEL_LENGTH:], "queue_name": queue_name[:_LABEL_LENGTH]}
@@ -182,28 +200,31 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     now = timezone.now()
     ended = Ended(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
-        result = started(ready(context.key or context.task_id, call), ended.attempt, now)
+        # The payload names no package, so a waiting task still runs after its code has changed to the other one.
+        _, api = task_at(call.task, default_api())
+        result = started(api, ready(api, context.key or context.task_id, call), ended.attempt, now)
     except Exception as error:
         # Nothing has run, and during a deployment the next worker may have the task.
         _note_error(ended, error)
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=ended) from error
     backend = result.task.get_backend()
-    task_started.send_robust(type(backend), task_result=result)
+    api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        first = [TaskContext(task_result=result)] if result.task.takes_context else []
-        ended.return_value = normalize_json(result.task.call(*first, *result.args, **result.kwargs))
+        first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
+        ended.return_value = api.normalize_json(result.task.call(*first, *result.args, **result.kwargs))
         ended.finished_at = timezone.now()
         _require_storable(ended)
     except KeyboardInterrupt:
         raise
     except BaseException as error:
         _note_error(ended, error)
-        task_finished.send_robust(type(backend), task_result=finished(result, ended))  # so Django logs the traceback
+        # Sent in here, so that Django logs the traceback.
+        api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, ended, retry_after_s=error.retry_after_s) from error
         again = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
         raise sdk.WorkerFailure(TASK_RAISED, again, ended) from error
-    task_finished.send_robust(type(backend), task_result=finished(result, ended))
+    api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
     return ended
 
 

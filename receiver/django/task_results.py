@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from django.conf import settings
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from receiver.django.outbox import read_progress
+from receiver.django.task_apis import Api, api_of
 from receiver.outbox import progress
 from receiver.outbox.request import task_in
 
 if TYPE_CHECKING:
+    from django.tasks import Task, TaskResult
+
     from orbit.protocol.events.event import Event
 
 HANDLER: Final = "django.task"
@@ -63,29 +63,30 @@ class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
     line: str | None = None
 
 
-def task_at(path: str) -> Task:
-    """Import the Task at `path`. Any other object is refused, so that a payload cannot run an arbitrary function.
+def task_at(path: str, api: Api) -> tuple[Task, Api]:
+    """Import the Task at `path`, and return it with its package.
 
-    Raises InvalidTask, and whatever the import of the module raises.
+    Any other object is refused, so that a payload cannot run an arbitrary function. Raises the InvalidTask of `api`,
+    and whatever the import of the module raises.
     """
     try:
         found = import_string(path)
     except ImportError as error:
-        raise InvalidTask(f"{path} cannot be imported") from error
-    if not isinstance(found, Task):
-        raise InvalidTask(f"{path} is not a Task; put @task directly above its function")
-    return found
+        raise api.InvalidTask(f"{path} cannot be imported") from error
+    if (own := api_of(found)) is None:
+        raise api.InvalidTask(f"{path} is not a Task; put @task directly above its function")
+    return found, own
 
 
-def ready(result_id: str, call: Enqueued) -> TaskResult:
+def ready(api: Api, result_id: str, call: Enqueued) -> TaskResult:
     """Return the TaskResult, with the status READY, of a call that has not started. Raises what `task_at` raises."""
-    task = task_at(call.task).using(
+    task = task_at(call.task, api)[0].using(
         priority=call.priority, queue_name=call.queue_name, run_after=call.run_after, backend=call.backend
     )
-    return TaskResult(
+    return api.base.TaskResult(
         task=task,
         id=result_id,
-        status=TaskResultStatus.READY,
+        status=api.base.TaskResultStatus.READY,
         enqueued_at=call.enqueued_at,
         started_at=None,
         last_attempted_at=None,
@@ -98,19 +99,21 @@ def ready(result_id: str, call: Enqueued) -> TaskResult:
     )
 
 
-def started(result: TaskResult, attempt: int, at: datetime | None) -> TaskResult:
+def started(api: Api, result: TaskResult, attempt: int, at: datetime | None) -> TaskResult:
     """Return a result as it is during an attempt."""
     workers = [UNKNOWN_WORKER] * attempt
-    return replace(result, status=TaskResultStatus.RUNNING, started_at=at, last_attempted_at=at, worker_ids=workers)
+    return replace(
+        result, status=api.base.TaskResultStatus.RUNNING, started_at=at, last_attempted_at=at, worker_ids=workers
+    )
 
 
-def finished(result: TaskResult, ended: Ended) -> TaskResult:
+def finished(api: Api, result: TaskResult, ended: Ended) -> TaskResult:
     """Return a result as it is after an attempt."""
     result = replace(
-        started(result, ended.attempt, ended.started_at),
-        status=TaskResultStatus.FAILED if ended.error else TaskResultStatus.SUCCESSFUL,
+        started(api, result, ended.attempt, ended.started_at),
+        status=api.base.TaskResultStatus.FAILED if ended.error else api.base.TaskResultStatus.SUCCESSFUL,
         finished_at=ended.finished_at,
-        errors=[TaskError(**ended.error)] if ended.error else [],
+        errors=[api.base.TaskError(**ended.error)] if ended.error else [],
     )
     object.__setattr__(result, "_return_value", ended.return_value)  # as Django's own backends do
     return result
@@ -121,16 +124,16 @@ def error_of(path: str, text: str) -> dict[str, str]:
     return {"exception_class_path": path, "traceback": text}
 
 
-def read(result_id: str) -> TaskResult:
+def read(api: Api, result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` raises."""
     if (found := progress.furthest(read_progress(_READ, HANDLER, key := str(result_id)))) is None:
-        raise TaskResultDoesNotExist(result_id)
-    result = ready(key, msgspec.json.decode(task_in(found.request or "", "").payload, type=Enqueued))
+        raise api.TaskResultDoesNotExist(result_id)
+    result = ready(api, key, msgspec.json.decode(task_in(found.request or "", "").payload, type=Enqueued))
     if (event := found.event) is not None:
-        return finished(result, _ended(event, found.result))
+        return finished(api, result, _ended(event, found.result))
     if found.set_aside:
         error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
-        return replace(result, status=TaskResultStatus.FAILED, errors=[TaskError(**error)])
+        return replace(result, status=api.base.TaskResultStatus.FAILED, errors=[api.base.TaskError(**error)])
     return result
 
 

@@ -21,12 +21,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import the backend when it is used."""
+        """Import the backend when it is used. Raises ImportError without Django 6 or a recent backport."""
         if name != "Backend":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        if (django := import_module("django")).VERSION < (6,):
-            raise ImportError(
-                f"{__name__}.Backend needs Django 6.0 or newer, not {django.get_version()}; with this version, define"
-                " tasks with `from receiver.django import app`"
-            )
         return import_module("receiver.django.backend").Backend

@@ -1,14 +1,13 @@
 """The site's own tests, which `manage.py test` runs."""
 # ruff: noqa: PT009, PT027 - these tests run without pytest
 
+import logging
 import os
 from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 from django.db import connection, transaction
 from django.db.models.signals import post_save
-from django.tasks import default_task_backend, signals, task, task_backends
-from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.test import TransactionTestCase, override_settings
 from django.utils import timezone
 from django.utils.functional import lazystr
@@ -20,14 +19,30 @@ from receiver.django import app, outbox, task_results
 from receiver.django.tasks import Aborted, Backend, OutcomeUnknown
 from receiver.testing import apply_sync, make_event, run_tasks_sync, submitted_sync
 from tests.support.django_tasks.jobs import work
+from tests.support.django_tasks.jobs.api import (
+    InvalidTask,
+    InvalidTaskBackend,
+    TaskResultDoesNotExist,
+    default_task_backend,
+    signals,
+    task,
+    task_backends,
+)
 from tests.support.django_tasks.jobs.backend import Own
 from tests.support.django_tasks.jobs.models import Note
+
+# Without a handler, Python would print the backport's record of each failed task, and one of them has 800 kB.
+logging.getLogger("django_tasks").addHandler(logging.NullHandler())
 
 
 def ran(result):
     run_tasks_sync(app, raise_errors=False)
     result.refresh()
     return result
+
+
+def backend_with(options):
+    return type(task_backends)({"x": {"BACKEND": "receiver.django.tasks.Backend", "OPTIONS": options}})["x"]
 
 
 def execute(text, *values, **named):
@@ -63,7 +78,7 @@ class Queues(TransactionTestCase):
         self.assertEqual((ran(again).status, again.attempts), ("SUCCESSFUL", 2))
         self.assertEqual(ran(work.fail.using(backend="declared").enqueue("no")).attempts, 1)
         with self.assertRaisesRegex(InvalidTaskBackend, "retry_on"):
-            Backend("wrong", {"OPTIONS": {"retry_on": "builtins.OSError"}})
+            backend_with({"retry_on": "builtins.OSError"})
 
 
 class Enqueueing(TransactionTestCase):
@@ -161,14 +176,14 @@ class Enqueueing(TransactionTestCase):
         self.assertRaisesMessage(InvalidTask, "work.plain is not a Task", task(work.plain).enqueue)
 
     def test_wrong_options_are_named(self):
-        self.assertRaisesMessage(InvalidTaskBackend, "'delay_s'", Backend, "x", {"OPTIONS": {"delay_s": 1}})
-        self.assertRaisesMessage(InvalidTaskBackend, "idempotent", Backend, "x", {"OPTIONS": {"idempotent": "no"}})
+        self.assertRaisesMessage(InvalidTaskBackend, "'delay_s'", backend_with, {"delay_s": 1})
+        self.assertRaisesMessage(InvalidTaskBackend, "idempotent", backend_with, {"idempotent": "no"})
         self.assertIn("max_attempts", Backend("x", {"OPTIONS": {"max_attempts": 0}}).check()[0].msg)
         self.assertEqual(task_backends["again"].check(), [])
         self.assertEqual(Backend("x", {"OPTIONS": None}).check(), [])
         self.assertEqual(Backend("x", {"OPTIONS": {"labels": dict.fromkeys("abcdef", "x")}}).check(), [])
-        seven = {"OPTIONS": {"labels": dict.fromkeys("abcdefg", "x")}}
-        self.assertRaisesMessage(InvalidTaskBackend, "at most 6", Backend, "x", seven)
+        seven = {"labels": dict.fromkeys("abcdefg", "x")}
+        self.assertRaisesMessage(InvalidTaskBackend, "at most 6", backend_with, seven)
 
 
 class Running(TransactionTestCase):

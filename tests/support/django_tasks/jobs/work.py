@@ -1,8 +1,7 @@
 import threading
 
-from django.tasks import task
-
 from orbit.sdk import WorkerFailure
+from tests.support.django_tasks.jobs.api import task
 from tests.support.django_tasks.jobs.models import Note
 
 

@@ -1,7 +1,11 @@
-"""The backend for `django.tasks`. It needs Django 6, so only `make test-django` runs this file, with SITE_PYTHON."""
+"""The backend for `django.tasks`, here with Django 5.2 and the backport.
+
+`make test-django` sets SITE_PYTHON to one with Django 6, and SITE_TASKS to each of the two packages.
+"""
 
 import json
 import os
+import sys
 
 import pytest
 
@@ -11,19 +15,27 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
 SITE = "tests.support.django_tasks"
+PYTHON = os.environ.get("SITE_PYTHON", sys.executable)
 
 
 class SiteProcess(ReceiverProcess):
-    def __init__(self, *command, variables):
+    def __init__(self, *command, variables, python=PYTHON):
         super().__init__(*command, variables=variables, module=f"{SITE}.manage")
-        self._command = (os.environ["SITE_PYTHON"], *self._command[1:])
+        self._command = (python, *self._command[1:])
 
 
-async def manage(*command, variables):
-    async with SiteProcess(*command, variables=variables) as process:
+async def manage(*command, variables, python=PYTHON):
+    async with SiteProcess(*command, variables=variables, python=python) as process:
         code, out = await process.ended(within_s=200)
     assert code == 0, "\n".join([out, *process.noise])
     return out, "\n".join(process.noise)
+
+
+def old_backport(folder):
+    """Return the variables with which the installed backport has the version 0.9.0."""
+    (info := folder / "django_tasks-0.9.0.dist-info").mkdir()
+    (info / "METADATA").write_text("Name: django-tasks\nVersion: 0.9.0\n")
+    return {"PYTHONPATH": str(folder)}
 
 
 @pytest.fixture
@@ -36,14 +48,17 @@ def dsn(mysql):
 
 @pytest.fixture
 def site(dsn):
-    return {"SITE_DATABASE": dsn.render(), "SITE_DRIVER": os.environ.get("SITE_DRIVER", "PyMySQL")}
+    chosen = {name: os.environ[name] for name in ("SITE_DRIVER", "SITE_TASKS") if name in os.environ}
+    return {"SITE_DATABASE": dsn.render(), **chosen}
 
 
+@pytest.mark.long
 async def test_the_sites_own_tests_pass(site):
     _, report = await manage("test", f"{SITE}.jobs.checks", variables=site)
     assert "Ran 29 tests" in report
 
 
+@pytest.mark.long
 async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials):
     await manage("migrate", "--run-syncdb", variables=site)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
@@ -63,6 +78,7 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
     assert "private" not in f"{worker.log}{worker.noise}"
 
 
+@pytest.mark.long
 async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path, node, credentials):
     await manage("migrate", "--run-syncdb", variables=site)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
@@ -75,3 +91,11 @@ async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path,
         done = await eventually(lambda: client.list_tasks(TaskState.SUCCEEDED), lambda page: page.tasks)
         waiting = await client.list_tasks(TaskState.WAITING)
     assert [[one.labels["queue_name"] for one in page.tasks] for page in (done, waiting)] == [["mail"], ["default"]]
+
+
+async def test_an_old_backport_is_refused_with_the_version_that_is_needed(site, tmp_path):
+    variables = site | old_backport(tmp_path) | {"SITE_TASKS": "django_tasks"}
+    async with SiteProcess("shell", "-c", f"import {SITE}.jobs.work", variables=variables) as process:
+        code, _ = await process.ended()
+    assert code != 0
+    assert "django-tasks 0.12 or newer, not 0.9.0" in process.noise[-1]
