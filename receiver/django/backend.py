@@ -59,6 +59,7 @@ _DEFINING: Final = threading.Lock()
 class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
     """Enqueues a task if, and only if, the open transaction commits. `manage.py receiver work` runs it."""
 
+    task_class: Any
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -74,7 +75,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             self._api = api = calling_api()
         except ImportError as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
-        if type(self).task_class is default_api().base.Task:  # a subclass may have its own
+        if self.task_class is default_api().base.Task:  # a subclass may have its own
             self.task_class = api.base.Task
         where = f"TASKS[{alias!r}]['OPTIONS']"
         if not isinstance(self.options, Mapping):

@@ -81,4 +81,4 @@ def _require_backport() -> None:
             f"{needs} Django 6.0 or newer, not {django.get_version()}, or else the package {backport}"
         ) from None
     if tuple(map(int, re.findall(r"\d+", version)[:2])) < _OLDEST_BACKPORT:
-        raise ImportError(f"{needs} {backport}, not {version}; Wagtail allows that since its release 7.3")
+        raise ImportError(f"{needs} {backport}, not {version}; Wagtail allows that since its release 7.3.1")
