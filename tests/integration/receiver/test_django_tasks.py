@@ -85,9 +85,10 @@ async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path,
     both = f"from {SITE}.jobs.work import echo; echo.enqueue(); echo.using(queue_name='mail').enqueue()"
     await manage("shell", "-v0", "-c", both, variables=site)
     async with (
-        SiteProcess("receiver", "work", "--queues", "mail", variables=variables),
+        SiteProcess("receiver", "work", "--queues", "mail", variables=variables) as worker,
         OrbitClient.from_environment(variables) as client,
     ):
+        await worker.logged(message("working"))
         done = await eventually(lambda: client.list_tasks(TaskState.SUCCEEDED), lambda page: page.tasks)
         waiting = await client.list_tasks(TaskState.WAITING)
     assert [[one.labels["queue_name"] for one in page.tasks] for page in (done, waiting)] == [["mail"], ["default"]]
