@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import re
 import threading
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
@@ -22,7 +20,7 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.app.queues import DEFAULT_QUEUE, queue_name_of
+from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
 from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import task_results
 from receiver.django.installed import APP, alias
@@ -49,7 +47,6 @@ _LABEL_LENGTH: Final = 128
 _TRACEBACK_HALF: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
-_FITS_VERSION: Final = re.compile(r"[A-Za-z0-9._-]{1,58}")
 _TASKS: Final[dict[str, AppTask[Enqueued, Ended, Any]]] = {}
 """The app's task for each queue name."""
 _DEFINING: Final = threading.Lock()
@@ -165,21 +162,9 @@ def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
     """
     with _DEFINING:
         if queue_name not in _TASKS:
-            options: Any = {"queue_name": queue_name, "version": _version(queue_name)}
+            options: Any = {"queue_name": queue_name, "version": version_of(queue_name)}
             _TASKS[queue_name] = app._define(HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
         return _TASKS[queue_name]
-
-
-def _version(queue_name: str) -> str:
-    """Return the handler version of a queue, by which a worker asks for it. Stored tasks have it, so it never changes.
-
-    Releases up to 0.4.0 have given v1 to the tasks of all queues.
-    """
-    if queue_name == DEFAULT_QUEUE:
-        return "v1"
-    if _FITS_VERSION.fullmatch(queue_name):
-        return f"queue.{queue_name}"
-    return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
 def _key_for(path: str) -> str:
