@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
+from base64 import b64decode
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from celery.app.routes import MapRoute, Router
 from celery.exceptions import QueueNotFound
 from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.message import Message as Received
+from kombu.serialization import prepare_accept_content
 from kombu.utils import json
 from msgspec import Raw
 
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
+from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, key_for
 from receiver.outbox.request import Options
 
 Message: TypeAlias = dict[str, Any]
@@ -27,10 +31,16 @@ task, which would not be enough for each task in each queue."""
 ANNOUNCE: Final = "celery.announce"
 """The task that tells Celery of an end which its tracer has not seen."""
 
-_AS_LABELS: Final = ("id", "root_id", "origin", "eta", "expires")
-"""These headers differ in a replay. Outside of the payload, they do not make it look like another task."""
-_UNUSED: Final = frozenset({"correlation_id", "delivery_tag", "expiration", "reply_to"})
 _ATTEMPTS: Final = 10
+
+
+class Submission(NamedTuple):
+    """The arguments of `row_of`."""
+
+    handler: str
+    payload: Raw
+    key: str
+    options: Options
 
 
 def name_of(task: str) -> str:
@@ -57,54 +67,55 @@ def is_exactly_once(task: Any) -> bool:
     return bool(getattr(task, "exactly_once", False))
 
 
-def submission(celery: Any, message: Message) -> tuple[str, Raw, Options]:
-    """Return the handler, the payload and the options for a message. Raises InvalidRequest."""
+def submission(celery: Any, message: Message) -> Submission:
+    """Return the task for a message. Raises InvalidRequest."""
     headers, queue = message["headers"], message["queue"]
-    name, task = name_of(headers["task"]), celery.tasks.get(headers["task"])
-    payload, labels = packed(message)
+    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
+        headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
+    task, own_queue = celery.tasks.get(headers["task"]), queue == queue_of(celery, headers["task"])
     # Without a definition, nothing says that a second attempt is safe.
     again = any(getattr(task, one, False) for one in ("acks_late", "retry_on_worker_lost"))
-    options = _options(labels) | {"idempotent": again, "priority": _priority(celery, message["properties"])}
+    options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
     if is_exactly_once(task):
-        exactly_once.check_fits(name, PAYLOAD_VERSION, payload)
         options |= exactly_once.OPTIONS
-    if queue == queue_of(celery, headers["task"]):
-        return name, payload, options
-    return CARRIER, payload, options | {"version": version_of(queue), "labels": labels | {"task": name}}
+    made = _task(None if own_queue else CARRIER, message, options, key_for(name_of(headers["task"])))
+    if is_exactly_once(task):
+        exactly_once.check_fits(made.handler, PAYLOAD_VERSION, made.payload)
+    return made
 
 
-def announcement(message: Message, **end: object) -> tuple[str, Raw, Options]:
+def announcement(message: Message, **end: object) -> Submission:
     """Return the task that tells Celery how the task of a message has ended."""
-    payload, labels = packed(message | {"end": end})
-    options = _options(labels | {"task": name_of(message["headers"]["task"])}) | exactly_once.OPTIONS
-    return ANNOUNCE, payload, options | {"version": version_of(message["queue"]), "priority": 9}
+    return _task(ANNOUNCE, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key_for(ANNOUNCE))
 
 
-def packed(message: Message) -> tuple[Raw, dict[str, str]]:
-    """Return the payload and the labels of a message."""
-    headers = dict(message["headers"])
-    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
-        headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    short = [name for name in _AS_LABELS if isinstance(headers.get(name), str) and len(headers[name]) <= 128]
-    labels = {name: headers.pop(name) for name in short}
-    properties = {name: one for name, one in message["properties"].items() if name not in _UNUSED}
-    return Raw(json.dumps(message | {"headers": headers, "properties": properties}).encode()), labels
+def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
+    """Return a message as a consumer gets it. Its `payload` raises an error unless its content type is accepted."""
+    properties = message["properties"]
+    return Received(
+        b64decode(message["body"]) if properties["body_encoding"] == "base64" else message["body"],
+        content_type=message["content-type"],
+        content_encoding=message["content-encoding"],
+        headers=message["headers"],
+        properties=properties,
+        delivery_info=properties["delivery_info"] | {"redelivered": redelivered},
+        accept=prepare_accept_content(accept),
+    )
 
 
-def unpacked(payload: bytes, labels: Mapping[str, str]) -> Message:
-    """Undo `packed`."""
-    message: Message = json.loads(payload)
-    message["headers"] |= {name: labels[name] for name in _AS_LABELS if name in labels}
-    message["properties"]["correlation_id"] = message["headers"]["id"]
-    return message
-
-
-def _options(labels: dict[str, str]) -> Options:
+def _task(shared_name: str | None, message: Message, options: Options, key: str) -> Submission:
     """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
-    limits: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS}
-    return limits | {"payload_version": PAYLOAD_VERSION, "labels": labels}
+    name, labels = name_of(message["headers"]["task"]), {"id": str(message["headers"]["id"])[:128]}
+    common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
+    if shared_name:
+        labels["task"], common["version"] = name, version_of(message["queue"])
+    if isinstance(key, DerivedKey):  # ids, times and traces differ in a replay
+        arguments = received(message, [message["content-type"]]).payload[:2], message.get("end")
+        labels[DIGEST_LABEL] = hashlib.sha256(ascii(arguments).encode()).hexdigest()
+    payload = Raw(json.dumps(message).encode())
+    return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
 
 
 def _priority(celery: Any, properties: Mapping[str, Any]) -> int:

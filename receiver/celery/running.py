@@ -21,13 +21,12 @@ from celery.utils.nodenames import default_nodename
 from celery.worker.state import revoked
 from kombu import serialization
 from kombu.exceptions import EncodeError
-from kombu.message import Message as Received
 
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery.messages import Message
+from receiver.celery.messages import Message, received
 from receiver.celery.writing import holding_successors
 
 if TYPE_CHECKING:
@@ -44,23 +43,15 @@ class Run:
     """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
-        self._task, self._requeue, properties = task, False, message["properties"]
+        self._task, self._requeue = task, False
         try:
-            received = Received(
-                b64decode(message["body"]) if properties["body_encoding"] == "base64" else message["body"],
-                content_type=message["content-type"],
-                content_encoding=message["content-encoding"],
-                headers=message["headers"],
-                properties=properties,
-                delivery_info=properties["delivery_info"] | {"redelivered": redelivered},
-                accept=serialization.prepare_accept_content(task.app.conf.accept_content),
-            )
+            got = received(message, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
-                received, app=task.app, task=task, hostname=HOSTNAME, on_reject=self._rejected
+                got, app=task.app, task=task, hostname=HOSTNAME, on_reject=self._rejected
             )
         except Exception as error:
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
-        self._context = self._request.request_dict | {"is_eager": False} | (received.payload[2] or {})
+        self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
         self._hard_s = self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
         self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
         if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
@@ -93,6 +84,8 @@ class Run:
             return value
         if info.state in GOES_ON:
             raise Withdrawn(GOES_ON[info.state])
+        if info.state == states.FAILURE and value.internal:
+            raise info.retval  # outside of the body, as in the result backend, so the work may be done
         raise DeclaredFailure(info.retval, retryable=self._requeue)
 
     def execute_body(self, more: Mapping[str, object]) -> dict[str, str] | None:

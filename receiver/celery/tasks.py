@@ -8,6 +8,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from celery.app import trace
+from kombu.utils import json
 from msgspec import Raw
 
 from orbit.protocol.limits import Limits
@@ -30,7 +31,6 @@ from receiver.celery.messages import (
     is_exactly_once,
     name_of,
     queue_of,
-    unpacked,
 )
 from receiver.celery.running import GOES_ON, HOSTNAME, TOLD, Run
 from receiver.celery.transport import Transport
@@ -38,7 +38,6 @@ from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.handler.router import STATES, Router
 from receiver.outbox.insert import by_payload
-from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of, task_in
 from receiver.outbox.statement import statement_of
 
@@ -115,7 +114,7 @@ class Tasks:
         return task
 
     def _run(self, payload: Raw, context: TaskContext) -> object:
-        message = unpacked(bytes(payload), context.labels)
+        message = json.loads(bytes(payload))
         task = self._task_of(message)
         run = Run(task, message, redelivered=context.attempt_number > 1)
         run.receive()
@@ -130,13 +129,13 @@ class Tasks:
         return None
 
     def _run_body(self, tx: SyncTransaction, event: Event) -> None:
-        message = unpacked(exactly_once.payload_in(event), event.labels)
+        message = json.loads(exactly_once.payload_in(event))
         task = self._task_of(message)
         if end := Run(task, message).execute_body({"tx": tx} if exactly_once.takes_tx(task.run) else {}):
-            writing.write(*announcement(message, **end), key=key_for(ANNOUNCE))
+            writing.write(announcement(message, **end))
 
     def _announce(self, payload: Raw, context: TaskContext) -> None:
-        message = unpacked(bytes(payload), context.labels)
+        message = json.loads(bytes(payload))
         ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
         Run(self._task_of(message), message).announce(message["end"])
 
@@ -147,11 +146,8 @@ class Tasks:
         untold = event.error_code not in TOLD and not by_person
         for (request,) in await tx.fetch(_REQUEST, {"key": event.key}) if untold else ():
             if (sent := task_in(request, event.queue_id)).payload_version == PAYLOAD_VERSION:
-                message = unpacked(bytes(sent.payload), event.labels)
-                handler, payload, options = announcement(message, state=event.state, code=event.error_code)
-                await tx.execute(
-                    statement_of(by_payload(row_of(handler, payload, key := key_for(ANNOUNCE), options), key))
-                )
+                task = announcement(json.loads(bytes(sent.payload)), state=event.state, code=event.error_code)
+                await tx.execute(statement_of(by_payload(row_of(*task), task.key)))
         await self._failures(tx, event)
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:

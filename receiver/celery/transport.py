@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import warnings
-from functools import partial
 from typing import Any, Final, NoReturn
 
 from kombu.transport import virtual
 
 from receiver.celery import writing
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages import Message, name_of, submission
-from receiver.outbox.keys import key_for
+from receiver.celery.messages import Message, submission
 
 _CONSUMING: Final = (
     "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on Orbit's page"
@@ -52,8 +50,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
         self._inplace_augment_message(message, exchange, routing_key)
         for queue in sorted(queues):
-            task = submission(celery, message | {"queue": queue})
-            writing.now_or_held(message["headers"], partial(writing.write, *task, key=key_for(name_of(name))))
+            writing.send(message["headers"], submission(celery, message | {"queue": queue}))
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection
     from sqlalchemy.orm import Session
 
-    from receiver.outbox.request import Options
+    from receiver.celery.messages import Submission
 
 _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
@@ -50,35 +50,35 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
 
     Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
     """
-    held: list[Callable[[], None]] = []
+    held: list[Submission] = []
     token = _RUNNING.set((headers, held))
     try:
         yield
     finally:
         _RUNNING.reset(token)
     for one in held:
-        one()
+        write(one)
 
 
-def now_or_held(headers: Mapping[str, Any], action: Callable[[], None]) -> None:
-    """Call the function that writes a message, unless the message is a successor of the running task."""
+def send(headers: Mapping[str, Any], task: Submission) -> None:
+    """Write the task of a message, unless it is a successor of the running task."""
     own, held = _RUNNING.get() or (None, [])
     if own and (headers["id"] == own["id"] or (headers.get(_NESTING) or 0) > (own.get(_NESTING) or 0)):
-        held.append(action)
+        held.append(task)
     else:
-        action()
+        write(task)
 
 
-def write(handler: str, payload: object, options: Options, *, key: str) -> None:
+def write(task: Submission) -> None:
     """Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one."""
     call, session = CURRENT.get(), _SESSION.get()
     if call is not None and call.dbapi.on_loop and session is None:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if session is None and is_configured():
-        row = by_payload(load("receiver.django.outbox:row_in_project")(handler, payload, key, options), key)
+        row = by_payload(load("receiver.django.outbox:row_in_project")(*task), task.key)
         load("receiver.django.sending:send")(row, OperationalError)
         return
-    row = by_payload(row_of(handler, payload, key, options), key)
+    row = by_payload(row_of(*task), task.key)
     if session is None and call is None:
         load("receiver.outbox.alone:commit")(row, OperationalError)
     else:

@@ -18,6 +18,9 @@ _PREFIX: Final = "de71bed0"
 """Tells a relay that a key is derived. With it, the key still has the form of an id, which `django.tasks` hands out."""
 _DERIVED: Final = re.compile(_PREFIX + "[0-9a-f]{24}")
 
+DIGEST_LABEL: Final = "arguments_sha256"
+"""A payload with parts that differ in every replay, such as a trace, has this label, by which the relay compares it."""
+
 
 class DerivedKey(str):
     """A key that was just derived. The first task that is written with it counts, whatever the payload of a later one.

@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
+from receiver.outbox.keys import DIGEST_LABEL
 
 if TYPE_CHECKING:
     from orbit.sdk.http.tasks import SubmitResult
@@ -55,23 +56,22 @@ HELD: Final = (
 _OWN_FAULT: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE})
 
 
-def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False) -> SendResult:
+def outcome_of(result: SubmitResult, *, alone: bool, derived: bool = False, digest: str | None = None) -> SendResult:
     """Return the next state of a row from Orbit's answer.
 
     The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
     waits. `alone` says that the request had no other task. Only then is a proxy's 413 the fault of this task.
 
     If Orbit has the key with the same payload, that is the task, because a release may have changed its options since.
-    A `derived` key stands for its first task with any payload.
+    A `derived` key stands for its first task with any payload. `digest` is the value of its `DIGEST_LABEL`.
     """
     if not isinstance(result, OrbitError):
         return SendResult(State.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(State.REFUSED if isinstance(result, InvalidRequest) else State.WAITING, str(result))
     if result.earlier is not None and (derived or result.earlier.same_payload):
-        return SendResult(
-            State.SUBMITTED, task_id=result.earlier.task_id, other_payload=not result.earlier.same_payload
-        )
+        same = result.earlier.same_payload or (digest is not None and digest == result.earlier.labels.get(DIGEST_LABEL))
+        return SendResult(State.SUBMITTED, task_id=result.earlier.task_id, other_payload=not same)
     for_good = result.code in _OWN_FAULT or (alone and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     # Without the request's id, so that rows with the same reason can be changed with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)

@@ -23,7 +23,7 @@ from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
 from receiver.outbox import claims
 from receiver.outbox.activity import Activity
-from receiver.outbox.keys import is_derived
+from receiver.outbox.keys import DIGEST_LABEL, is_derived
 from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, HELD, State, outcome_of
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
@@ -186,7 +186,8 @@ class Relay:
                 outcomes[row] = DAMAGED
         results = await self._client.submit_many(tasks.values())
         for row, result in zip(tasks, results, strict=True):
-            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key))
+            digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
+            outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key), digest=digest)
         return outcomes
 
     def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:

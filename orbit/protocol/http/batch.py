@@ -62,6 +62,7 @@ class EarlierTask(Struct, frozen=True, gc=False, kw_only=True):
 
     task_id: Id
     same_payload: bool
+    labels: dict[str, str] = {}
 
 
 class SubmitVerdict(Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

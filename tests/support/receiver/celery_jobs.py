@@ -45,7 +45,7 @@ def odd():
 def credit(self, cents, tx=None):
     assert self.request.id
     note(tx, f"credit {cents}")
-    add.delay(cents, 0)
+    add.delay(cents, int(str(cents) == os.environ.get("CELERY_JOBS_CHANGED")))
     if cents < 0:
         raise Ignore
     return cents // cents * cents

@@ -44,7 +44,8 @@ async def compare(
 def _compared(task: Task, request: SubmitTask) -> EarlierTask | None:
     if (task.queue_id, task.handler) != (request.queue_id, request.handler):
         return None
-    return EarlierTask(task_id=task.task_id, same_payload=_canonical(task.payload) == _canonical(request.payload))
+    same = _canonical(task.payload) == _canonical(request.payload)
+    return EarlierTask(task_id=task.task_id, same_payload=same, labels=dict(task.labels or {}))
 
 
 def _canonical(payload: Raw) -> bytes:

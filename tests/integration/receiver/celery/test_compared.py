@@ -36,7 +36,6 @@ LOST = "task_failure WorkerLostError"
 TIMED_OUT = "task_failure TimeLimitExceeded"
 HOOKS_OF_TIMEOUT = ["on_failure TimeLimitExceeded", "after_return FAILURE"]
 ERRBACK = "errback of sleeps: TimeLimitExceeded"
-PROPERTIES = ["body_encoding", "correlation_id", "delivery_info", "delivery_mode", "priority"]
 
 
 def at_hard_limit(steps):
@@ -74,10 +73,6 @@ DIFFERENCES = {
         "rows": ([], ["1 + 1"]),
     },
     # Delivery.
-    "request_fields_of_the_delivery": {
-        "reply_to": ("<id>", None),
-        "properties": (sorted([*PROPERTIES, "delivery_tag", "reply_to"]), PROPERTIES),
-    },
     "unknown_task": {"state of nobody.knows.it()": ("FAILURE", "PENDING")},
     # Such a sender takes the default queue for the task's own, so the route of the workers decides.
     "sender_without_the_tasks_and_routes": {"celery": ("main", "other")},

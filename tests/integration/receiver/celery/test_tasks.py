@@ -1,6 +1,7 @@
 """Celery's tasks in the outbox, and with `run_tasks`. test_compared.py has what they mean to Celery."""
 
 from asyncio import to_thread
+from unittest.mock import Mock
 
 import pytest
 from celery import chain
@@ -63,6 +64,13 @@ async def test_a_retry_is_no_failure_but_the_last_exception_is(shop):
         ("jobs.slow", "SUCCEEDED", None),
     ]
     assert await said(shop) == ["FAILED TASK_RAISED"]
+
+
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+async def test_finished_work_is_not_called_failed_if_the_result_backend_is_away(shop, monkeypatch):
+    monkeypatch.setattr(type(jobs.app.backend), "mark_as_done", Mock(side_effect=ConnectionError))
+    await to_thread(jobs.slow.delay)
+    assert (await run(shop, raise_errors=False))[0] == ("jobs.slow", "NEEDS_REVIEW", "HANDLER_RAISED")
 
 
 async def test_a_chain_goes_on_after_the_commit_of_its_body(shop):

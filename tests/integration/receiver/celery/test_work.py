@@ -68,7 +68,7 @@ async def test_a_wrong_setting_is_named_at_the_start(variables, settings):
 
 
 @pytest.mark.long
-async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_alarm(variables, shop):
+async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_alarm(variables, shop):
     numbers = range(1, 61)
     expected = sorted(("", f"{word} {number}") for word in ("added", "credit") for number in numbers)
     for number in numbers:
@@ -84,13 +84,14 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_alarm(var
 
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "notes"):
         await shop.sql(f"DELETE FROM {table}")
-    (replay,) = await ran("replay --missing", variables=variables)
+    (replay,) = await ran("replay --missing", variables=variables | {"CELERY_JOBS_CHANGED": "7"})
     assert replay.code == 0, replay
     async with working(variables) as process:
         await eventually(
             lambda: shop.sql("SELECT state FROM receiver_outbox"),
             lambda rows: [row["state"] for row in rows] == ["submitted"] * 2 * len(numbers),
         )
+        (warning,) = await process.logged(message("replayed tasks had other payloads"))
     assert await shop.notes() == expected
     assert len(await ends(shop)) == 3 * len(numbers)
-    assert not [line for line in process.log if "payload" in line["message"]]
+    assert len(warning["keys"].split()) == 1, "only one task had other arguments, but all had other ids"
