@@ -57,7 +57,8 @@ def pytest_configure() -> None:
 @pytest.fixture(scope="session")
 def mysql(pytestconfig: pytest.Config) -> Iterator[MySQLServer]:
     """One MySQL server for the whole session. Tests never stop it; see `own_mysql`."""
-    with mysql_server(os.environ) as server:
+    program = pytestconfig.getoption("--seekdb")
+    with seekdb(program) if program else mysql_server(os.environ) as server:
         pytestconfig.stash[_WAY] = server.way
         yield server
 
@@ -70,17 +71,13 @@ def own_mysql() -> Iterator[MySQLServer]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--seekdb", type=Path, help="keep receivers' tables in this program; see `make test-oceanbase`")
+    parser.addoption("--seekdb", type=Path, help="use this program instead of MySQL; see `make test-oceanbase`")
 
 
 @pytest.fixture(scope="session")
-def receiver_server(request: pytest.FixtureRequest) -> Iterator[MySQLServer]:
+def receiver_server(mysql: MySQLServer) -> MySQLServer:
     """The server for the databases of receivers."""
-    if program := request.config.getoption("--seekdb"):
-        with seekdb(program) as server:
-            yield server
-    else:
-        yield request.getfixturevalue("mysql")
+    return mysql
 
 
 @pytest.fixture

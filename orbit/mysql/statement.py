@@ -3,12 +3,15 @@
 SQLAlchemy defines the tables and the SQL, and the lane has the connection. Frequent statements are compiled when their
 module is imported. After that, a call only joins strings. SQLAlchemy does not convert the results: rows have the types
 of the driver (BOOLEAN is 0 or 1, DATETIME is in UTC without a time zone).
+
+MySQL and OceanBase get the same text, except for clauses that lock rows. A statement with such a clause is compiled for
+each of them, so write it with SQLAlchemy.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from weakref import WeakKeyDictionary
@@ -29,9 +32,22 @@ Parameter: TypeAlias = Plain | Sequence[Plain]
 
 
 class _Compiler(MySQLCompiler_mysqldb):
+    locks = False
+
     def for_update_clause(self, select: Any, **kw: Any) -> str:
+        self.locks = True
         # MySQL refuses OF and NOWAIT after the old words, and SQLAlchemy 2.0.31 has no option for the new ones.
         return super().for_update_clause(select, **kw).replace("LOCK IN SHARE MODE", "FOR SHARE")
+
+
+class _OceanBaseCompiler(MySQLCompiler_mysqldb):
+    """OceanBase has no shared lock on a row, and no OF: it locks all tables in FROM, but none in a scalar subquery."""
+
+    def for_update_clause(self, select: Any, **_: Any) -> str:
+        asked = select._for_update_arg  # noqa: SLF001 - as in SQLAlchemy's own dialects
+        # A shared lock must not be skipped because of others who only wanted to share it.
+        skip = asked.skip_locked and not asked.read
+        return " FOR UPDATE" + (" NOWAIT" if asked.nowait else " SKIP LOCKED" if skip else "")
 
 
 class _Dialect(MySQLDialect_aiomysql):
@@ -47,7 +63,13 @@ class _Dialect(MySQLDialect_aiomysql):
     _backslash_escapes = False
 
 
+class _OceanBaseDialect(_Dialect):
+    supports_statement_cache = True
+    statement_compiler = _OceanBaseCompiler  # type: ignore[assignment]
+
+
 DIALECT: Final = _Dialect(paramstyle="format")
+_OCEANBASE: Final = _OceanBaseDialect(paramstyle="format")
 _NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -56,15 +78,16 @@ class Statement:
     """SQL text with a `%s` for each of `names`, in order. A percent sign is written as `%%`.
 
     `constants` are values from the definition of the statement; a call can override them. `converters` are the
-    conversions of the column types. For example, BOOLEAN refuses "yes".
+    conversions of the column types. For example, BOOLEAN refuses "yes". `oceanbase_text` replaces `text` there.
     """
 
     text: str
     names: tuple[str, ...] = ()
     constants: Mapping[str, Parameter] = field(default_factory=lambda: _NOTHING, repr=False)
     converters: Mapping[str, Callable[[Any], Any]] = field(default_factory=lambda: _NOTHING, repr=False)
+    oceanbase_text: str | None = field(default=None, repr=False)
 
-    def sql(self, parameters: Mapping[str, Parameter] = _NOTHING) -> bytes:
+    def sql(self, parameters: Mapping[str, Parameter] = _NOTHING, *, oceanbase: bool = False) -> bytes:
         """Return the statement with its values, for a session with NO_BACKSLASH_ESCAPES.
 
         Raises TypeError for a missing or unknown parameter or a wrong type, and Unsendable for a value that cannot be
@@ -75,7 +98,8 @@ class Statement:
         if values.keys() != wanted:
             missing, unknown = sorted(wanted - values.keys()), sorted(values.keys() - wanted)
             raise TypeError(f"statement parameters: missing {missing}, unknown {unknown}")
-        return (self.text % tuple(self._rendered(name, values[name]) for name in self.names)).encode()
+        text = self.oceanbase_text if oceanbase and self.oceanbase_text else self.text
+        return (text % tuple(self._rendered(name, values[name]) for name in self.names)).encode()
 
     def _rendered(self, name: str, value: Parameter) -> str:
         convert = self.converters.get(name)
@@ -92,7 +116,7 @@ class Written:
 
     write: Callable[[], str] = field(repr=False)
 
-    def sql(self, parameters: Mapping[str, Parameter] = _NOTHING) -> bytes:
+    def sql(self, parameters: Mapping[str, Parameter] = _NOTHING, *, oceanbase: bool = False) -> bytes:
         """Return the text. Raises TypeError, also if there are parameters, and Unsendable."""
         if parameters:
             raise TypeError("the statement already has its values")
@@ -101,7 +125,14 @@ class Written:
 
 def compile_statement(executable: Executable) -> Statement:
     """Compile a Core statement for a lane. DDL compiles to a statement without parameters."""
-    compiled = executable.compile(dialect=DIALECT)  # type: ignore[attr-defined]  # - Executable does not declare it
+    compile_for: Any = executable.compile  # type: ignore[attr-defined]  # - Executable does not declare it
+    statement = _statement(compiled := compile_for(dialect=DIALECT))
+    if getattr(compiled, "locks", False):
+        return replace(statement, oceanbase_text=_statement(compile_for(dialect=_OCEANBASE)).text)
+    return statement
+
+
+def _statement(compiled: SQLCompiler) -> Statement:
     names = tuple(getattr(compiled, "positiontup", None) or ())
     if not names:
         return Statement(str(compiled))

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
-from orbit.mysql.connection.session import READ_APPLICATION, SET_BACK, Application
+from orbit.mysql.connection.session import READ_APPLICATION, SET_BACK, Application, is_oceanbase
 from orbit.mysql.errors import (
     DatabaseError,
     DuplicateKey,
@@ -308,7 +308,7 @@ class Transaction:
             raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         reason: str | None = None
         try:
-            sql = statement_of(statement).sql(parameters)
+            sql = statement_of(statement).sql(parameters, oceanbase=is_oceanbase(self._connection.server_version))
         except Unsendable as unsendable:
             reason = str(unsendable)
         if reason is not None:

@@ -45,7 +45,7 @@ NOW: Final[ColumnClause[Any]] = literal_column("UTC_TIMESTAMP(6)")
 OPEN: Final = _A.state.in_([literal_column("'LEASED'"), literal_column("'RUNNING'")])
 """Attempts that have not ended, even if their lease has expired."""
 
-# For commands: the attempt, its task, and the newest session of its instance, which is not locked.
+# For commands: the attempt, its task, and the newest session of its instance, which a subquery does not lock.
 _STANDING: Final = (
     *NEEDED,
     _T.state.label("task_state"),
@@ -65,7 +65,11 @@ _STANDING: Final = (
     _A.timeout_at,
     _A.started_at,
     _A.concurrency_key,
-    worker_instances.c.revision,
+    select(worker_instances.c.revision)
+    .where(worker_instances.c.instance_id == _A.instance_id)
+    .correlate(attempts)
+    .scalar_subquery()
+    .label("revision"),
     NOW.label("now"),
 )
 COLUMNS: Final = tuple(column.key for column in _STANDING)
@@ -75,33 +79,31 @@ _ONE: Final = (
     select(*_STANDING)
     .select_from(tasks)
     .join(attempts, _A.task_id == _T.task_id)
-    .join(worker_instances, worker_instances.c.instance_id == _A.instance_id)
     .where(_T.task_id == bindparam("task_id"), _A.attempt_id == bindparam("attempt_id"))
 )
 READ: Final = compile_statement(_ONE)
-LOCK_BOTH: Final = compile_statement(_ONE.with_for_update(of=[tasks, attempts]))
+LOCK_BOTH: Final = compile_statement(_ONE.with_for_update())
 LOCK_ATTEMPT: Final = compile_statement(_ONE.with_for_update(of=attempts))
+"""OceanBase also locks the task, and does so first, as the order of locks demands."""
 _SEVERAL: Final = (
     select(*_STANDING)
     .select_from(attempts)
     .join(tasks, _T.task_id == _A.task_id)
-    .join(worker_instances, worker_instances.c.instance_id == _A.instance_id)
     .with_hint(attempts, "FORCE INDEX (PRIMARY)", "mysql")
     .where(_A.attempt_id.in_(bindparam("attempt_ids", expanding=True)))
 )
-LOCK_FREE: Final = compile_statement(_SEVERAL.with_for_update(of=[tasks, attempts], skip_locked=True))
+LOCK_FREE: Final = compile_statement(_SEVERAL.with_for_update(skip_locked=True))
 """Several attempts with their tasks, without those that another transaction has locked."""
 LOCK_FREE_ATTEMPTS: Final = compile_statement(_SEVERAL.with_for_update(of=attempts, skip_locked=True))
 LOCK_NEWEST: Final = compile_statement(
     select(*_STANDING)
     .select_from(tasks)
     .join(attempts, and_(_A.task_id == _T.task_id, _A.epoch == _T.attempt_count))
-    .join(worker_instances, worker_instances.c.instance_id == _A.instance_id)
     .where(_T.task_id == bindparam("task_id"))
-    .with_for_update(of=[tasks, attempts])
+    .with_for_update()
 )
 """The current attempt of a task."""
-LOCK_LAPSED: Final = compile_statement(_ONE.with_for_update(of=[tasks, attempts], skip_locked=True))
+LOCK_LAPSED: Final = compile_statement(_ONE.with_for_update(skip_locked=True))
 """For the sweeper: returns no row if another transaction has locked it."""
 
 RECEIPTS: Final = compile_statement(

@@ -36,7 +36,8 @@ GATE: Final = ""
 """The key of a permit that serialises claims of a queue with a limit. No task can have this key."""
 
 _T: Final = tasks.c
-_NAME: Final = "VARCHAR({length}) CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin PATH '$.{name}'"
+# The engines have different binary collations. Without one here, that of the table's column decides a comparison.
+_NAME: Final = "VARCHAR({length}) CHARACTER SET utf8mb4 PATH '$.{name}'"
 
 _ORDER: Final = "queue_id, state, handler, handler_version, payload_version, concurrency_key, priority, available_at"
 _ABLE: Final = f"""JSON_TABLE(%s, '$[*]' COLUMNS (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sqlalchemy import and_, bindparam, func, insert, literal_column, or_, select, update
+from sqlalchemy import ColumnElement, Table, and_, bindparam, func, insert, literal_column, or_, select, update
 
 from orbit.mysql.statement import compile_statement
 from orbit.server.records.attempts import NOW, OPEN
@@ -62,26 +62,35 @@ _TO_END: Final = (
     .correlate(worker_instances)
     .scalar_subquery()
 )
+
+
+def _joined(table: Table, key: str, value: ColumnElement[bool]) -> ColumnElement[bool]:
+    """Read the instance's row of another table in a subquery, which a lock on the instance leaves free."""
+    return select(value).where(table.c[key] == _I[key]).correlate(worker_instances).scalar_subquery()
+
+
 _SITUATION: Final = (
     select(
         _I.instance_id,
         _I.revision,
-        and_(_I.session_until > NOW, VALID, ~queues.c.paused),
+        and_(
+            _I.session_until > NOW,
+            _joined(credentials, "credential_id", VALID),
+            _joined(queues, "queue_id", ~queues.c.paused),
+        ),
         _I.capacity,
         _I.drain,
         _HELD,
-        or_(queues.c.concurrency_limit.is_not(None), queues.c.start_limit.is_not(None)),
+        _joined(queues, "queue_id", or_(queues.c.concurrency_limit.is_not(None), queues.c.start_limit.is_not(None))),
     )
-    .join_from(worker_instances, queues, _I.queue_id == queues.c.queue_id)
-    .join(credentials, _I.credential_id == credentials.c.credential_id)
     .with_hint(worker_instances, "FORCE INDEX (PRIMARY)", "mysql")
     .where(_I.instance_id.in_(bindparam("instance_ids", expanding=True)))
 )
 LOOK: Final = compile_statement(_SITUATION.add_columns(_TO_END))
-LOCK: Final = compile_statement(_SITUATION.with_for_update(of=worker_instances))
+LOCK: Final = compile_statement(_SITUATION.with_for_update())
 """MySQL reads the row when it has the lock, but the attempts as they were when the statement began. There are no new
 ones in between: a session makes one claim at a time, and its hello has waited for the claims of earlier sessions."""
-LOCK_FREE: Final = compile_statement(_SITUATION.with_for_update(of=worker_instances, skip_locked=True))
+LOCK_FREE: Final = compile_statement(_SITUATION.with_for_update(skip_locked=True))
 _ASKED_TO_END: Final = select(
     attempts.c.task_id, attempts.c.attempt_id, attempts.c.epoch, tasks.c.cancel_requested_at
 ).join_from(attempts, tasks, attempts.c.task_id == tasks.c.task_id)

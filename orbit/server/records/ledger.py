@@ -10,6 +10,9 @@ tasks, attempts, existing deliveries, permits by key, starts of a window, receip
 do not block other transactions. A ledger locks its queue's row FOR SHARE, and the creation of a subscription locks this
 row FOR UPDATE. So an event either gets a delivery for the subscription, or was committed before the subscription
 existed. Schedules are locked directly after their queue.
+
+On OceanBase, the ledger's lock is exclusive too, so the transactions of one queue take turns. This adds no cycle: a
+transaction has one ledger, and opens it before it locks anything but a receipt.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ _LOCK_QUEUE: Final = compile_statement(
         _SEEN,
     )
     .where(queues.c.queue_id == bindparam("queue_id"))
-    .with_for_update(read=True, of=queues)
+    .with_for_update(read=True)
 )
 _SUBSCRIBERS: Final = compile_whole(
     select(subscriptions.c.subscription_id, subscriptions.c.event_types, subscriptions.c.attempt_budget).where(

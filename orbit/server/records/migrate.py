@@ -26,6 +26,7 @@ from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError
 
 from orbit.mysql.connection.blocking import CannotConnect, connect
+from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
@@ -122,6 +123,8 @@ def migrate(
                             " again, or accept the harm with --force"
                         )
                     warn(f"{_HARM}; stop any that still run")
+            elif is_oceanbase(connection.exec_driver_sql(READ_VERSION).scalar_one()):
+                _create_baseline(connection)
             config = alembic_config()
             config.attributes["connection"] = connection
             upgrade(config, revision)
@@ -178,6 +181,14 @@ def _lock(connection: Connection, dsn: DSN, timeout_s: int) -> None:
     """Take the lock for migrations of this database. It is released when the connection ends."""
     if connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": timeout_s}) != 1:
         raise MigrationError("another migration of this database is still running")
+
+
+def _create_baseline(connection: Connection) -> None:
+    """Create the schema from which the revisions go on. The last statement records it, so an interruption is safe."""
+    script = (resources.files("orbit.server.records") / "migrations/oceanbase.sql").read_text()
+    for statement in script.split(";\n")[:-1]:
+        connection.exec_driver_sql(statement)
+    connection.commit()
 
 
 def _sees_nodes(connection: Connection) -> bool:

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.statement import Statement
+from sqlalchemy import bindparam, select
+
+from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
+from orbit.server.records.tables import tasks
 
 COUNT_MAX: Final = 500_000
 
@@ -105,7 +108,10 @@ WITHOUT_DELIVERY: Final = Statement(
     " AND e.event_id IN (%s) AND d.state IS NULL ORDER BY e.task_id, e.task_version",
     (*_VIEWER, "event_ids"),
 )
-HOLD_TASKS: Final = Statement(
-    "SELECT task_id FROM tasks WHERE task_id IN (%s) ORDER BY task_id FOR SHARE", ("task_ids",)
+HOLD_TASKS: Final = compile_statement(
+    select(tasks.c.task_id)
+    .where(tasks.c.task_id.in_(bindparam("task_ids", expanding=True)))
+    .order_by(tasks.c.task_id)
+    .with_for_update(read=True)
 )
 """Keeps retention from removing them."""

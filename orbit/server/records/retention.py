@@ -73,7 +73,7 @@ _UNDELIVERED: Final = exists(
 _REMOVABLE: Final = select(_T.task_id).where(_T.task_id.in_(_TASK_IDS), ~_UNDELIVERED)
 REMOVABLE: Final = compile_statement(_REMOVABLE)
 """Those of some tasks whose events are all acknowledged or discarded. A finished task never changes again."""
-LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(of=tasks, skip_locked=True))
+LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(skip_locked=True))
 NOTE_REMOVAL: Final = Statement(
     "INSERT INTO queue_removals (queue_id, removed_until)"
     " SELECT %s, newest FROM (SELECT MAX(updated_at) AS newest FROM tasks WHERE task_id IN (%s)) AS removed"

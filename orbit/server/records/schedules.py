@@ -44,7 +44,7 @@ UPCOMING: Final = compile_statement(
 TRY_QUEUE: Final = compile_statement(
     select(queues.c.queue_id).where(same(queues, "queue_id")).with_for_update(read=True, skip_locked=True)
 )
-"""Take the lock that a ledger needs, or return no row."""
+"""Take the lock that a ledger needs, or return no row. OceanBase waits for it, because every ledger blocks it there."""
 LOCK_FREE: Final = compile_statement(
     select(schedules)
     .with_hint(schedules, "FORCE INDEX (PRIMARY)", "mysql")

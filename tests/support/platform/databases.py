@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records.migrate import migrate
+from orbit.server.records.tables import metadata
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -17,11 +18,16 @@ if TYPE_CHECKING:
 
 _migrated: list[str] = []
 """The statements that create what the migrations have left. They take a third of the time."""
+_unused: list[DSN] = []
 
 
 @contextmanager
 def fresh_platform(mysql: MySQLServer) -> Iterator[DSN]:
     """A migrated platform database, which is dropped at the end. It blocks, so use it in a synchronous fixture."""
+    if mysql.way == "seekdb":
+        with _emptied(mysql) as dsn:
+            yield dsn
+        return
     database = mysql.create_database("platform")
     try:
         dsn = mysql.create_account(database, PLATFORM_PRIVILEGES)
@@ -35,6 +41,20 @@ def fresh_platform(mysql: MySQLServer) -> Iterator[DSN]:
         yield dsn
     finally:
         mysql.drop_database(database)
+
+
+@contextmanager
+def _emptied(seekdb: MySQLServer) -> Iterator[DSN]:
+    """Creating all partitions takes many seconds, so a database is used again."""
+    if _unused:
+        dsn = _unused.pop()
+    else:
+        migrate(dsn := seekdb.create_account(seekdb.create_database("platform"), PLATFORM_PRIVILEGES))
+    yield dsn
+    with admin_cursor(dsn) as cursor:
+        for table in metadata.tables:
+            cursor.execute(f"DELETE FROM {table}")
+    _unused.append(dsn)
 
 
 def _statements(cursor) -> Iterator[str]:

@@ -4,5 +4,7 @@ MySQL commits each DDL statement separately. So a revision has exactly one state
 crash between the statement and the update of `alembic_version`, the next run repeats it. Never change an existing
 revision. `tables.py` has the result of all revisions, and a test compares both. There are no downgrades; restore a
 backup instead. A new revision only adds, because older nodes go on using the schema.
+
+OceanBase begins with `oceanbase.sql`. Each later revision must run on both engines; see `present.collation`.
 Only `records.migrate` runs the revisions.
 """

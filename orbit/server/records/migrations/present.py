@@ -5,6 +5,13 @@ from __future__ import annotations
 from alembic import op
 from sqlalchemy import text
 
+from orbit.mysql.connection.session import OCEANBASE_COLLATION, READ_VERSION, is_oceanbase
+
+
+def collation(in_mysql: str) -> str:
+    """Return the server's name for a binary collation of MySQL."""
+    return OCEANBASE_COLLATION if is_oceanbase(op.get_bind().exec_driver_sql(READ_VERSION).scalar_one()) else in_mysql
+
 
 def has_column(table: str, column: str) -> bool:
     """Whether a table already has this column."""
