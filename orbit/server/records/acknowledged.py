@@ -28,13 +28,13 @@ OPEN: Final = Statement(
 
 GLANCE: Final = Statement(
     "SELECT namespace_id, application_id, queue_id, UTC_TIMESTAMP(6),"  # noqa: S608 - constants
-    " (SELECT created_at FROM deliveries WHERE delivery_no <= %s ORDER BY delivery_no DESC LIMIT 1),"
+    f" (SELECT created_at {_ACKED} AND delivery_no <= %s ORDER BY delivery_no DESC LIMIT 1),"
     f" EXISTS (SELECT 1 {_ACKED} AND delivery_no > %s) OR EXISTS ({OPEN.text})"
     " FROM subscriptions WHERE subscription_id = %s",
-    ("end", "subscription_id", "end", *OPEN.names, "subscription_id"),
+    ("subscription_id", "end", "subscription_id", "end", *OPEN.names, "subscription_id"),
 )
-"""The owner, the time, that of the last delivery up to `end`, and whether a later one is acknowledged or an
-earlier one open.
+"""The owner, the time, that of the last acknowledged delivery up to `end`, and whether a later one is acknowledged
+or an earlier one open.
 
 It is the only statement for a receiver at rest.
 """

@@ -180,7 +180,10 @@ LOCK_NEW: Final = compile_statement(
     .where(_D.delivery_id.in_(bindparam("delivery_ids", expanding=True)))
     .with_for_update()
 )
-"""The same for deliveries that may just be created. This waits for the transaction that creates them."""
+"""The same for deliveries that may just be created. This waits for the transaction that creates them.
+
+OceanBase does not wait. Such a delivery is then not sent until its lease has ended.
+"""
 
 _FACTS: Final = (
     NOW,

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from importlib import resources
 from typing import TYPE_CHECKING, Final
@@ -32,7 +33,7 @@ from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from sqlalchemy import Connection
 
@@ -63,6 +64,7 @@ _NODE_CONNECTIONS: Final = (
     " WHERE db = DATABASE() AND attr_name = 'program_name' AND attr_value REGEXP '^node-'"
 )
 _LOCK: Final = text("SELECT GET_LOCK(:name, :seconds)")
+_UNLOCK: Final = text("SELECT RELEASE_LOCK(:name)")
 
 
 class MigrationError(Exception):
@@ -110,8 +112,7 @@ def migrate(
     )
     engine = create_engine("mysql+pymysql://", creator=open_connection, poolclass=NullPool)
     try:
-        with engine.connect() as connection:
-            _lock(connection, target, lock_timeout_s)
+        with engine.connect() as connection, _locked(connection, target, lock_timeout_s):
             if MigrationContext.configure(connection).get_current_revision() is not None:
                 found, comment = connection.execute(_CURRENT).one()
                 if is_compatible(head_revision(), found, comment):
@@ -177,10 +178,17 @@ def lock_name(dsn: DSN) -> str:
     return f"orbit-migrate-{hashlib.sha256((dsn.database or '').encode()).hexdigest()[:32]}"
 
 
-def _lock(connection: Connection, dsn: DSN, timeout_s: int) -> None:
-    """Take the lock for migrations of this database. It is released when the connection ends."""
+@contextmanager
+def _locked(connection: Connection, dsn: DSN, timeout_s: int) -> Iterator[None]:
+    """Hold the lock for migrations of this database. After its connection has ended, OceanBase keeps it for a minute."""
     if connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": timeout_s}) != 1:
         raise MigrationError("another migration of this database is still running")
+    try:
+        yield
+    finally:
+        if not connection.invalidated:
+            with suppress(DBAPIError):
+                connection.scalar(_UNLOCK, {"name": lock_name(dsn)})
 
 
 def _create_baseline(connection: Connection) -> None:

@@ -65,7 +65,8 @@ STEP_END: Final = Statement(
 )
 """Where a step ends if more than `step` tasks are left. Tasks with the same time stay together."""
 
-# A retry moves `available_at`, but not the deadline, so the deadline tells when the task was first due.
+# A retry moves `available_at`, but not the deadline, so the deadline tells when the task was first due. In OceanBase, an
+# INTERVAL of microseconds overflows after 35 minutes.
 ADD: Final = Statement(
     f"""
     INSERT INTO task_sums
@@ -78,7 +79,7 @@ ADD: Final = Statement(
             COALESCE(SUM(a.ran), 0) AS ran, COALESCE(MAX(a.ran), 0) AS ran_max
         FROM (
             SELECT task_id, queue_id, handler, state, updated_at,
-                GREATEST(created_at, deadline_at - INTERVAL task_timeout_ms * 1000 MICROSECOND) AS due_at {_RANGE}
+                GREATEST(created_at, deadline_at - INTERVAL task_timeout_ms / 1000 SECOND) AS due_at {_RANGE}
         ) AS t JOIN LATERAL (
             SELECT MIN(GREATEST(0, TIMESTAMPDIFF(MICROSECOND, t.due_at, started_at))) DIV 1000 AS waited,
                 SUM(TIMESTAMPDIFF(MICROSECOND, started_at, ended_at)) DIV 1000 AS ran

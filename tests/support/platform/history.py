@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.server.records.tables import tasks
-from tests.support.database.admin import session
+from tests.support.database.admin import session, sql
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -41,10 +42,12 @@ async def add_ended(
         "error_code": f"IF({state} IN ('FAILED', 'NEEDS_REVIEW'), 'HANDLER_RAISED', NULL)",
         "attempt_count": f"{state} <> 'CANCELLED'",
         "created_at": f"{due} - INTERVAL 1 MINUTE",
-        "deadline_at": f"{due} + INTERVAL task_timeout_ms * 1000 MICROSECOND",
+        "deadline_at": f"{due} + INTERVAL task_timeout_ms / 1000 SECOND",
         "updated_at": ended,
     }
     async with session(dsn) as admin:
+        ((version,),) = await sql(dsn, "SELECT VERSION()")
+        key = task_id if is_oceanbase(version) else f"CONVERT({task_id} USING ascii) COLLATE ascii_bin"
         for start in range(0, len(numbers), 5_000):
             copies = f"JSON_TABLE('{list(numbers[start : start + 5_000])}', '$[*]' COLUMNS (n INT PATH '$')) AS copies"
             await admin.sql(
@@ -56,7 +59,7 @@ async def add_ended(
                 " node, leased_at, lease_until, started_at, ended_at, outcome, error_code, result)"
                 " SELECT task_id, task_id, queue_id, task_id, 1, 'ENDED', '', 'node', updated_at - INTERVAL 2 SECOND,"
                 " updated_at, updated_at - INTERVAL 2 SECOND, updated_at, REPLACE(state, 'NEEDS_REVIEW', 'UNKNOWN'),"
-                f" error_code, %s FROM {copies} STRAIGHT_JOIN tasks ON task_id = CONVERT({task_id} USING ascii)"
-                " COLLATE ascii_bin WHERE attempt_count",
+                f" error_code, %s FROM {copies} STRAIGHT_JOIN tasks ON task_id = {key}"
+                " WHERE attempt_count",
                 json.dumps(said),
             )

@@ -41,6 +41,9 @@ async def rows(node: Node, statement: str, **parameters: Any) -> list[tuple[Any,
 
 async def waiting_for_lock(mysql: MySQLServer, dsn: DSN, table: str) -> None:
     """Return as soon as a session waits for a row lock of `table` in this database."""
+    if mysql.way == "seekdb":
+        await eventually(lambda: admin.sql(mysql.admin, "SELECT 1 FROM oceanbase.__all_virtual_lock_wait_stat"))
+        return
     waits = (
         "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l"
         " ON l.engine_lock_id = w.requesting_engine_lock_id WHERE l.object_schema = %s AND l.object_name = %s"
