@@ -170,7 +170,7 @@ test-mysql-8.4: $(installed) ## Test the inbox and the relay on the oldest MySQL
 	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest tests/integration/receiver/inbox tests/integration/receiver/outbox/test_commits.py
 
 .PHONY: test-oceanbase
-test-oceanbase: $(installed) ## Test the receiver on seekdb, OceanBase's single-node build (Linux)
+test-oceanbase: $(installed) ## Test the platform and the receiver on seekdb, OceanBase's single-node build (Linux)
 	@python -m tests.support.database.oceanbase
 
 .PHONY: openapi

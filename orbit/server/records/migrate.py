@@ -180,7 +180,7 @@ def lock_name(dsn: DSN) -> str:
 
 @contextmanager
 def _locked(connection: Connection, dsn: DSN, timeout_s: int) -> Iterator[None]:
-    """Hold the lock for migrations of this database. After its connection has ended, OceanBase keeps it for a minute."""
+    """Hold the lock for migrations of this database. OceanBase would keep it for a minute after the connection."""
     if connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": timeout_s}) != 1:
         raise MigrationError("another migration of this database is still running")
     try:

@@ -65,8 +65,8 @@ STEP_END: Final = Statement(
 )
 """Where a step ends if more than `step` tasks are left. Tasks with the same time stay together."""
 
-# A retry moves `available_at`, but not the deadline, so the deadline tells when the task was first due. In OceanBase, an
-# INTERVAL of microseconds overflows after 35 minutes.
+# A retry moves `available_at`, but not the deadline, so the deadline tells when the task was first due. In OceanBase,
+# an INTERVAL of microseconds overflows after 35 minutes.
 ADD: Final = Statement(
     f"""
     INSERT INTO task_sums

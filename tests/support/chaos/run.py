@@ -25,7 +25,7 @@ from tests.support.chaos.orders import NOBODY
 from tests.support.chaos.schedule import Planned, plan
 from tests.support.chaos.vices import VICES, vice_of
 from tests.support.chaos.work import Handlers, account, attempt_of, calls_in, expected, persist, submit
-from tests.support.chaos.world import IMPATIENT, World
+from tests.support.chaos.world import IMPATIENT, Server, World
 from tests.support.processes.waiting import until, wait_until
 from tests.support.sdk.runners import running
 from toxiproxy import UnfiredFault, UnrecognisedTraffic
@@ -125,6 +125,7 @@ async def chaos(
     only: str = "",
     least_tasks: int = 0,
     handler: str = "orm",
+    server: Server | None = None,
 ) -> Run:
     """Run everything once, with the faults whose names have `only`. `say` gets lines for people, `folder` the logs."""
     planned = plan(seed, seconds, [name for name in CATALOGUE if only in name])
@@ -136,7 +137,7 @@ async def chaos(
     say(f"seed {seed}, {len(run.planned)} faults planned:")
     for one in run.planned:
         say(f"  {one}")
-    world = World(folder, handler)
+    world = World(folder, handler, server)
     families = Families(folder) if handler == "processes" else None
     try:
         await _everything(run, Handlers(random.Random(seed), world.calls_file), world, families)

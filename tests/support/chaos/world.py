@@ -7,7 +7,9 @@ import json
 import os
 import time
 from collections import Counter
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -124,10 +126,14 @@ class Member:
         return [line for process in self.processes() for line in process.log]
 
 
+Server = Callable[[], AbstractContextManager[MySQLServer]]
+
+
 class World:
     """An asynchronous context manager. The end of the context ends every process."""
 
-    def __init__(self, folder: Path, handler: str = "orm") -> None:
+    def __init__(self, folder: Path, handler: str = "orm", server: Server | None = None) -> None:
+        self._start_server = server or partial(mysql_server, os.environ, own=True)
         self._handler = handler
         self._folder = folder
         self.command = COMMANDS.get(handler, ("consume",))
@@ -155,8 +161,9 @@ class World:
         await self._stack.__aexit__(*error)
 
     async def _server(self) -> MySQLServer:
-        server = await asyncio.to_thread(mysql_server, os.environ, own=True)
-        self._stack.push_async_callback(asyncio.to_thread, server.close)
+        stack = ExitStack()
+        server = await asyncio.to_thread(lambda: stack.enter_context(self._start_server()))
+        self._stack.push_async_callback(asyncio.to_thread, stack.close)
         return server
 
     async def _through(self, side: str, dsn: DSN) -> DSN:

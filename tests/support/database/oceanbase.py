@@ -1,6 +1,7 @@
-"""`make test-oceanbase`: install seekdb, and run the receiver's tests on it. The platform stays on MySQL.
+"""`make test-oceanbase`: install seekdb, and run tests of the receiver and the platform with both databases there.
 
-Arguments replace the choice of tests. Each test creates its tables, which takes seekdb a second, so not all are chosen.
+Arguments replace the choice of tests. A receiver's test creates its tables, which takes seekdb a second, so not all are
+chosen. Of the platform's, those are left out that read MySQL's plans or counters.
 It is also a plugin of pytest for the run of the chosen tests.
 """
 
@@ -11,13 +12,40 @@ import subprocess
 import sys
 
 import pytest
+from _pytest.mark.expression import Expression
 
+from bench.peers.seekdb import installed
+from orbit.mysql.statement import statement_of
+from orbit.mysql.transaction import Transaction
 from tests.support.checkout import ROOT
 
-VERSION = "1.4.0.post1"
-
 _RECEIVER = "tests/integration/receiver"
+_SERVER = "tests/integration/server"
 CHOSEN = {
+    "tests/faults/commit/test_attempts.py": "test",
+    "tests/faults/commit/test_platform.py": "test",
+    "tests/faults/commit/test_recovery.py": "test",
+    f"{_SERVER}/records/test_ledger.py": "not by_its_index",
+    f"{_SERVER}/services/workers/test_claim.py": "not by_their_indexes",
+    f"{_SERVER}/services/workers/test_commands.py": "test",
+    f"{_SERVER}/services/workers/test_expiry.py": "test",
+    f"{_SERVER}/services/workers/test_groups.py": "not few_statements",
+    f"{_SERVER}/services/workers/test_search.py": "not their_indexes",
+    f"{_SERVER}/services/events/test_delays.py": "test",
+    f"{_SERVER}/services/events/test_deliveries.py": "not eight_statements",
+    f"{_SERVER}/services/events/test_subscriptions.py": "test",
+    f"{_SERVER}/services/tasks/test_cancel.py": "test",
+    f"{_SERVER}/services/tasks/test_causes.py": "test",
+    f"{_SERVER}/services/tasks/test_recovery.py": "not sorts_nothing",
+    # There, schedules wait for a locked queue.
+    f"{_SERVER}/services/test_schedule_service.py": "not locked_queue",
+    f"{_SERVER}/services/test_retention.py": "test",
+    f"{_SERVER}/services/test_sums.py": "test",
+    f"{_SERVER}/web/http/test_queues.py": "test",
+    f"{_SERVER}/web/pages/test_figures.py": "test",
+    f"{_SERVER}/web/pages/test_views.py": "not whole_table",
+    f"{_SERVER}/run/test_monitor.py": "not whole_table",
+    f"{_SERVER}/test_lookout.py": "not one_statement",
     "tests/faults/commit/test_store.py": "rst-0 or under_eight or never_reached or is_held or held_longer",
     f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
     f"{_RECEIVER}/setup/test_probe.py": "no_answer",
@@ -34,28 +62,49 @@ CHOSEN = {
     f"{_RECEIVER}/commands/test_replay.py": "added_later",
     f"{_RECEIVER}/commands/test_status.py": "it_asks",
     f"{_RECEIVER}/commands/test_verify.py": "damage_is_named",
+    f"{_SERVER}/check_oceanbase.py": "test",
 }
 """Files, each with an expression for pytest's -k."""
 
+SENT: dict[str, str] = {}
+"""An example of each statement that a lane of this process has sent, for a test of their plans."""
 
-def pytest_collection_finish(session: pytest.Session) -> None:
+
+def pytest_configure() -> None:
+    render = Transaction._sql
+
+    def noting(self, statement, parameters):
+        sql = render(self, statement, parameters)
+        SENT.setdefault(getattr(statement_of(statement), "text", sql[:40]), sql.decode())
+        return sql
+
+    Transaction._sql = noting
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Keep the chosen tests of each file. One expression for all files would confuse those with the same name."""
+
+    def is_chosen(item: pytest.Item) -> bool:
+        words = CHOSEN.get(str(item.path.relative_to(ROOT)), "test")
+        return Expression.compile(words).evaluate(lambda word, **_: word in item.name)
+
+    _refuse_unused_words(items)
+    items[:] = filter(is_chosen, items)
+
+
+def _refuse_unused_words(items: list[pytest.Item]) -> None:
     """Refuse a word that chooses nothing. Otherwise, a test that is renamed or moved would leave this run unnoticed."""
     for path, words in CHOSEN.items():
-        names = [item.name for item in session.items if item.path == ROOT / path]
-        for word in sorted(set(re.findall(r"[\w-]+", words)) - {"and", "or"}):
-            if not any(word in name for name in names):
+        names = [item.name for item in items if item.path == ROOT / path]
+        for word in sorted(set(re.findall(r"[\w-]+", words)) - {"and", "or", "not"}):
+            if names and not any(word in name for name in names):
                 raise pytest.UsageError(f"{path} has no test for {word!r}; correct CHOSEN in {__name__}")
 
 
 def main() -> int:
-    folder = ROOT / ".cache" / f"seekdb-{VERSION}"
-    program = folder / "pylibseekdb/seekdb"
-    if not program.exists():
-        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade", "--target", folder]
-        subprocess.run([*install, f"pylibseekdb=={VERSION}"], check=True)
-    names = " or ".join(f"({path.rpartition('/')[2]} and ({words}))" for path, words in CHOSEN.items())
-    tests = sys.argv[1:] or [*CHOSEN, "-k", names, "-p", "tests.support.database.oceanbase"]
-    return subprocess.call([sys.executable, "-m", "pytest", f"--seekdb={program}", *tests], cwd=ROOT)
+    options = [f"--seekdb={installed()}", "-p", "tests.support.database.oceanbase"]
+    tests = sys.argv[1:] or [*CHOSEN, "-m", "not long"]
+    return subprocess.call([sys.executable, "-m", "pytest", *options, *tests], cwd=ROOT)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,106 @@
+"""What only holds for the platform on seekdb. `make test-oceanbase` runs this file last."""
+
+import re
+import shutil
+
+import pytest
+from sqlalchemy import Engine, UniqueConstraint, event
+
+from orbit.sandbox import PLATFORM_PRIVILEGES
+from orbit.sandbox.mysql.server import admin_cursor
+from orbit.server.records import migrate as migrating
+from orbit.server.records.tables import metadata
+from tests.support.chaos.faults import CATALOGUE
+from tests.support.chaos.run import chaos
+from tests.support.chaos.schedule import EVERY_S, FIRST_S
+from tests.support.database.oceanbase import SENT
+from tests.support.database.seekdb import seekdb
+
+SPREAD = {
+    "tasks",
+    "operations",
+    "events",
+    "deliveries",
+    "attempts",
+    "evidence",
+    "worker_receipts",
+    "concurrency_permits",
+}
+LATER = """
+from alembic import op
+from orbit.server.records.migrations.present import collation
+revision, down_revision = "9999", "{head}"
+def upgrade():
+    op.execute(f"ALTER TABLE tasks ADD COLUMN later VARCHAR(8) COLLATE {{collation('ascii_bin')}}")
+"""
+
+
+def rows(dsn, columns, table, rest=""):
+    with admin_cursor(dsn) as cursor:
+        cursor.execute(f"SELECT {columns} FROM information_schema.{table} WHERE table_schema = DATABASE() {rest}")
+        return {row for row in cursor.fetchall() if row[0] != "alembic_version"}
+
+
+def test_an_interrupted_installation_ends_with_the_tables_of_the_queries_and_takes_later_revisions(
+    mysql, tmp_path, monkeypatch
+):
+    dsn = mysql.create_account(mysql.create_database("platform"), PLATFORM_PRIVILEGES)
+    for words in ("EXISTS events", "INSERT INTO alembic_version"):
+
+        def interrupt(_connection, _cursor, statement, *_, words=words):
+            if words in statement:
+                raise KeyboardInterrupt
+
+        event.listen(Engine, "before_cursor_execute", interrupt)
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                migrating.migrate(dsn, lock_timeout_s=100)
+        finally:
+            event.remove(Engine, "before_cursor_execute", interrupt)
+    migrating.migrate(dsn, lock_timeout_s=100)
+
+    tables = metadata.tables.values()
+    assert rows(dsn, "table_name, column_name, is_nullable = 'YES'", "columns") == {
+        (table.name, one.name, one.nullable) for table in tables for one in table.c
+    }
+    keys = [(table, one) for table in tables for one in (table.primary_key, *table.indexes)]
+    keys += [(table, one) for table in tables for one in table.constraints if isinstance(one, UniqueConstraint)]
+    listed = "table_name, GROUP_CONCAT(column_name ORDER BY seq_in_index), MAX(non_unique)"
+    assert rows(dsn, listed, "statistics", "GROUP BY table_name, index_name") == {
+        (table.name, ",".join(one.columns.keys()), one in table.indexes) for table, one in keys
+    }
+    assert rows(dsn, "table_name", "partitions", "AND partition_name = 'p15'") == {(one,) for one in SPREAD}
+
+    config = migrating.alembic_config()
+    shutil.copytree(config.get_main_option("script_location"), folder := tmp_path / "migrations")
+    (folder / "versions/r9999_later.py").write_text(LATER.format(head=migrating.head_revision()))
+    config.set_main_option("script_location", str(folder))
+    monkeypatch.setattr(migrating, "alembic_config", lambda: config)
+    monkeypatch.setattr(migrating, "head_revision", lambda: "9999")
+    migrating.migrate(dsn)
+    assert rows(dsn, "table_name", "columns", "AND column_name = 'later'") == {("tasks",)}
+
+
+def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(platform_dsn):
+    of_platform = [sql for sql in SENT.values() if re.search(rf"\b(FROM|JOIN|UPDATE) ({'|'.join(SPREAD)})\b", sql)]
+    assert len(of_platform) > 60
+    scans = {}
+    with admin_cursor(platform_dsn) as cursor:
+        cursor.execute("SET sql_mode = CONCAT(@@sql_mode, ',NO_BACKSLASH_ESCAPES')")
+        for sql in of_platform:
+            cursor.execute(f"EXPLAIN BASIC {sql}")
+            plan = "\n".join(line for (line,) in cursor.fetchall()).partition("Outputs")[0]
+            aliases = {*SPREAD, *re.findall(rf"\b(?:{'|'.join(SPREAD)}) AS (\w+)", sql)}
+            if aliases.intersection(re.findall(r"FULL SCAN *\|(\w+)", plan)):
+                scans[" ".join(sql.split())] = plan
+    assert not scans, "\n".join(f"{sql}\n{plan}" for sql, plan in scans.items())
+
+
+@pytest.mark.timeout(900)
+async def test_whatever_fails_with_two_nodes_each_row_is_there_once(pytestconfig, tmp_path):
+    seconds = FIRST_S + EVERY_S * len(CATALOGUE)
+    run = await chaos(1, seconds, tmp_path, print, least_tasks=100, server=lambda: seekdb(pytestconfig.option.seekdb))
+    print(run.summary())
+    assert run.violations == {}
+    assert run.fired == len(run.planned) == len(CATALOGUE)
+    assert len(run.history.final.bookings) >= len(run.tasks) >= 100
