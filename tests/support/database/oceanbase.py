@@ -64,7 +64,7 @@ CHOSEN = {
     f"{_RECEIVER}/commands/test_verify.py": "damage_is_named",
     f"{_SERVER}/check_oceanbase.py": "test",
 }
-"""Files, each with an expression for pytest's -k."""
+"""Files, each with an expression for pytest's -k. A long test must be named."""
 
 SENT: dict[str, str] = {}
 """An example of each statement that a lane of this process has sent, for a test of their plans."""
@@ -86,6 +86,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     def is_chosen(item: pytest.Item) -> bool:
         words = CHOSEN.get(str(item.path.relative_to(ROOT)), "test")
+        if words.startswith(("test", "not ")) and item.get_closest_marker("long"):
+            return False
         return Expression.compile(words).evaluate(lambda word, **_: word in item.name)
 
     _refuse_unused_words(items)
@@ -103,7 +105,7 @@ def _refuse_unused_words(items: list[pytest.Item]) -> None:
 
 def main() -> int:
     options = [f"--seekdb={installed()}", "-p", "tests.support.database.oceanbase"]
-    tests = sys.argv[1:] or [*CHOSEN, "-m", "not long"]
+    tests = sys.argv[1:] or CHOSEN
     return subprocess.call([sys.executable, "-m", "pytest", *options, *tests], cwd=ROOT)
 
 
