@@ -90,7 +90,9 @@ _SEVERAL: Final = (
     .select_from(attempts)
     .join(tasks, _T.task_id == _A.task_id)
     .with_hint(attempts, "FORCE INDEX (PRIMARY)", "mysql")
+    # Without the tasks' ids, OceanBase may read all tasks for a hash join.
     .where(_A.attempt_id.in_(bindparam("attempt_ids", expanding=True)))
+    .where(_T.task_id.in_(bindparam("task_ids", expanding=True)))
 )
 LOCK_FREE: Final = compile_statement(_SEVERAL.with_for_update(skip_locked=True))
 """Several attempts with their tasks, without those that another transaction has locked."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import time
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from importlib import resources
@@ -181,8 +182,10 @@ def lock_name(dsn: DSN) -> str:
 @contextmanager
 def _locked(connection: Connection, dsn: DSN, timeout_s: int) -> Iterator[None]:
     """Hold the lock for migrations of this database. OceanBase would keep it for a minute after the connection."""
-    if connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": timeout_s}) != 1:
-        raise MigrationError("another migration of this database is still running")
+    until = time.monotonic() + timeout_s
+    while connection.scalar(_LOCK, {"name": lock_name(dsn), "seconds": min(timeout_s, 1)}) != 1:
+        if time.monotonic() >= until:  # OceanBase would cut one long wait short, at its limit for the lock of a row
+            raise MigrationError("another migration of this database is still running")
     try:
         yield
     finally:

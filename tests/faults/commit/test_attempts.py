@@ -230,7 +230,7 @@ async def test_an_ending_whose_commit_is_not_confirmed_is_made_once(
             await shop.sweep()
         # A sweep passes over rows that the lost session still locks.
         lost = await armed.wait(DEADLINE_S)
-        session = "SELECT 1 FROM performance_schema.processlist WHERE id = %s"
+        session = "SELECT 1 FROM information_schema.processlist WHERE id = %s"
         await eventually(lambda: admin.sql(platform_dsn, session, lost.thread_id), lambda rows: not rows)
         await shop.sweep()
 

@@ -49,15 +49,15 @@ def test_an_interrupted_installation_ends_with_the_tables_of_the_queries_and_tak
 
         def interrupt(_connection, _cursor, statement, *_, words=words):
             if words in statement:
-                raise KeyboardInterrupt
+                raise ZeroDivisionError
 
         event.listen(Engine, "before_cursor_execute", interrupt)
         try:
-            with pytest.raises(KeyboardInterrupt):
-                migrating.migrate(dsn, lock_timeout_s=100)
+            with pytest.raises(ZeroDivisionError):
+                migrating.migrate(dsn)
         finally:
             event.remove(Engine, "before_cursor_execute", interrupt)
-    migrating.migrate(dsn, lock_timeout_s=100)
+    migrating.migrate(dsn)
 
     tables = metadata.tables.values()
     assert rows(dsn, "table_name, column_name, is_nullable = 'YES'", "columns") == {

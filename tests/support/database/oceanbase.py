@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from traceback import walk_stack
 
 import pytest
 from _pytest.mark.expression import Expression
@@ -23,7 +24,8 @@ _RECEIVER = "tests/integration/receiver"
 _SERVER = "tests/integration/server"
 CHOSEN = {
     "tests/faults/commit/test_attempts.py": "test",
-    "tests/faults/commit/test_platform.py": "test",
+    # There, a lost session holds up its whole queue, and a transaction has other statements for the proxy to count.
+    "tests/faults/commit/test_platform.py": "not dark_link and not connection_was_lost",
     "tests/faults/commit/test_recovery.py": "test",
     f"{_SERVER}/records/test_ledger.py": "not by_its_index",
     f"{_SERVER}/services/workers/test_claim.py": "not by_their_indexes",
@@ -67,7 +69,7 @@ CHOSEN = {
 """Files, each with an expression for pytest's -k. A long test must be named."""
 
 SENT: dict[str, str] = {}
-"""An example of each statement that a lane of this process has sent, for a test of their plans."""
+"""An example of each statement that the platform has sent in this process, for a test of their plans."""
 
 
 def pytest_configure() -> None:
@@ -75,7 +77,9 @@ def pytest_configure() -> None:
 
     def noting(self, statement, parameters):
         sql = render(self, statement, parameters)
-        SENT.setdefault(getattr(statement_of(statement), "text", sql[:40]), sql.decode())
+        text = getattr(statement_of(statement), "text", sql[:40])
+        if text not in SENT and any("/orbit/server/" in frame.f_code.co_filename for frame, _ in walk_stack(None)):
+            SENT[text] = sql.decode()
         return sql
 
     Transaction._sql = noting

@@ -180,7 +180,8 @@ def _locks(asked: Sequence[Asked], several: bool, *, one: Statement, free: State
     """
     attempts = [ask.command.attempt for ask in asked]
     if several and attempts:
-        return [(free, {"attempt_ids": sorted(attempt.attempt_id for attempt in attempts)})]
+        attempt_ids, task_ids = sorted(one.attempt_id for one in attempts), sorted(one.task_id for one in attempts)
+        return [(free, {"attempt_ids": attempt_ids, "task_ids": task_ids})]
     return [(one, {"task_id": attempt.task_id, "attempt_id": attempt.attempt_id}) for attempt in attempts]
 
 
