@@ -13,7 +13,9 @@ syncing the binary log failed. If a transaction was certainly not committed, the
 Messages say what has happened and what to do, with the number. They never contain the server's text, because it
 quotes row values. For the same reason, the driver's exception is never the context of these exceptions.
 
-Numbers: MySQL 8.4 Error Message Reference (server 1000-1999 and 3000-, client 2000-2999).
+Numbers: MySQL 8.4 Error Message Reference (server 1000-1999 and 3000-, client 2000-2999). For OceanBase, "Error
+handling specifications for MySQL-compatible applications" in its manual, and the errors for which its server repeats a
+statement (ob_query_retry_ctrl.cpp).
 """
 
 from __future__ import annotations
@@ -61,6 +63,26 @@ class Kind(StrEnum):
         return self in {Kind.RETRY, Kind.RECONNECT, Kind.BACK_OFF}
 
 
+# These do not say whether the transaction is still open, so its connection is dropped. MySQL has some of the numbers
+# too, but for administration and bulk loads; only 6231 can also come from a write to a JSON duality view.
+_OCEANBASE_OUTAGES: Final = (
+    4012,  # timeout, also between servers; the statement may have been done
+    *(4038, 4550, 4638, 4654, 4722),  # not the leader, or there is none
+    *(4225, 4653, 4719, 4721, 4723, 4725, 4760, 5150),  # the partition or the tenant has moved
+    *(4138, 4139, 5296, 6231),  # the replica cannot be read
+    *(4265, 4392, 4746),  # another server or a disk does not answer
+    *(4283, 4383, 5794),  # the service for timestamps, transaction ids or AUTO_INCREMENT is not ready
+    *(4064, 4401, 5066),  # the session was killed
+    4688,  # a standby tenant is read-only
+    6002,  # the server has rolled the transaction back
+    *(8001, 8002, 8003, 8004),  # the server is starting, stopping or the wrong one
+)
+_OCEANBASE: Final[Mapping[int, Kind]] = {
+    **dict.fromkeys(_OCEANBASE_OUTAGES, Kind.RECONNECT),
+    **dict.fromkeys((4013, 4030, 4184, 4264), Kind.BACK_OFF),  # no memory, or no space for data or the log
+    **dict.fromkeys((4023, 6001, 6005), Kind.RETRY),  # try again; a row has changed, or is locked
+}
+
 _OPENING: Final[Mapping[int, Kind]] = {
     1040: Kind.BACK_OFF,  # too many connections
     1043: Kind.RECONNECT,  # bad handshake
@@ -88,6 +110,7 @@ _OPENING: Final[Mapping[int, Kind]] = {
     3032: Kind.RECONNECT,  # offline mode
     3118: Kind.CONFIGURATION,  # account locked
     3159: Kind.CONFIGURATION,  # the server demands TLS
+    **_OCEANBASE,
 }
 
 _WORKING: Final[Mapping[int, Kind]] = {
@@ -123,6 +146,7 @@ _WORKING: Final[Mapping[int, Kind]] = {
     1206: Kind.RETRY,  # lock table full
     1213: Kind.RETRY,  # deadlock; everything was undone
     1227: Kind.CONFIGURATION,  # a privilege is missing
+    1235: Kind.CONFIGURATION,  # not supported, such as a named lock through OceanBase's proxy
     1264: Kind.DATA,  # number out of range
     1265: Kind.DATA,  # value truncated
     1290: Kind.RECONNECT,  # read-only server, as after a failover
@@ -165,6 +189,7 @@ _WORKING: Final[Mapping[int, Kind]] = {
     3819: Kind.DATA,  # check constraint
     3854: Kind.DATA,  # character set cannot hold the value
     4031: Kind.RECONNECT,  # idle for longer than wait_timeout
+    **_OCEANBASE,
 }
 
 TABLE: Final[Mapping[Stage, Mapping[int, Kind]]] = MappingProxyType(

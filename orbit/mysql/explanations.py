@@ -11,6 +11,7 @@ _LOAD: Final = "try again, and if it repeats, look for long transactions and a h
 _SERVER: Final = "check that MySQL is running and can be reached, and try again"
 _WRITER: Final = "name the server that takes writes in the DSN, or wait until a failover has ended"
 _TABLES: Final = "check that the DSN names the right database, and that its tables are created and migrated"
+_CLUSTER: Final = "try again, and if it repeats, check the servers of the OceanBase cluster"
 _VALUES: Final = "correct the value, or the column, key or trigger that refuses it"
 _ADMINISTRATOR: Final = "ask the server's administrator to"
 
@@ -32,11 +33,18 @@ _NUMBERS: Final = {
     (3159,): ("the server only accepts TLS", "set ssl_ca or ssl_mode in the DSN"),
     (2026,): ("TLS could not be set up", "check ssl_ca and ssl_mode in the DSN, and the server's certificate"),
     (1193, 1273): ("the server lacks a setting or a collation", "use MySQL 8.4 or newer"),
-    (1015, 1290, 1792, 1836, 1874): ("the server is read-only", _WRITER),
-    (1053, 3032, 3168): ("the server is shutting down or offline", "try again when it is back"),
+    (1015, 1290, 1792, 1836, 1874, 4688): ("the server is read-only", _WRITER),
+    (1053, 3032, 3168, 8001, 8002): ("the server is shutting down or offline", "try again when it is back"),
+    (4038, 4654, 4722): ("a partition has lost its leader", _CLUSTER),
+    (4012,): ("a statement or a transaction has timed out", _CLUSTER),
+    (6002,): ("the server has reported a rollback", _CLUSTER),
+    (1235,): (
+        "the server or its proxy does not support a statement",
+        "for named locks on OceanBase, use 4.3.1 or newer, and set client_session_id_version to 2 in its proxy ODP",
+    ),
     (1317, 1927, 3169): ("the statement or its session was killed", "try again"),
-    (1021, 1114): ("the server's disk or a table is full", "free some space"),
-    (1037, 1038, 1041): ("the server lacks memory", "lower its load, or give it more"),
+    (1021, 1114, 4184, 4264): ("the server's disk or a table is full", "free some space"),
+    (1037, 1038, 1041, 4013, 4030): ("the server lacks memory", "lower its load, or give it more"),
     (1153,): ("a statement is larger than the server allows", "raise its max_allowed_packet"),
     (1197,): ("the transaction is too large for the binary log", "raise the server's max_binlog_cache_size"),
     (1205, 3572): ("another transaction holds a lock", _LOAD),

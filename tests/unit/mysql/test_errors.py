@@ -17,6 +17,7 @@ from orbit.mysql.errors import (
     Stage,
     StatementFailed,
     classify,
+    classify_application,
     keeps_connection,
     unconfirmed_behind,
 )
@@ -24,7 +25,15 @@ from orbit.mysql.errors import (
 _RETRY, _RECONNECT, _BACK_OFF = Kind.RETRY, Kind.RECONNECT, Kind.BACK_OFF
 _DATA, _DEFECT, _CONFIGURATION = Kind.DATA, Kind.DEFECT, Kind.CONFIGURATION
 
+OCEANBASE = {
+    **dict.fromkeys((4012, 4038, 4064, 4138, 4139, 4225, 4265, 4283, 4383, 4392, 4401, 4550, 4638, 4653), _RECONNECT),
+    **dict.fromkeys((4654, 4688, 4719, 4721, 4722, 4723, 4725, 4746, 4760, 5066, 5150, 5296, 5794, 6002), _RECONNECT),
+    **dict.fromkeys((6231, 8001, 8002, 8003, 8004), _RECONNECT),
+    **dict.fromkeys((4013, 4030, 4184, 4264), _BACK_OFF),
+    **dict.fromkeys((4023, 6001, 6005), _RETRY),
+}
 OPENING = {
+    **OCEANBASE,
     1040: _BACK_OFF,
     1043: _RECONNECT,
     1044: _CONFIGURATION,
@@ -54,6 +63,7 @@ OPENING = {
 }
 # errno: (kind, the connection is still good for a ROLLBACK)
 WORKING = {
+    **{errno: (kind, kind is not _RECONNECT) for errno, kind in OCEANBASE.items()},
     1015: (_RECONNECT, False),
     1020: (_RETRY, True),
     1021: (_BACK_OFF, True),
@@ -84,6 +94,7 @@ WORKING = {
     1206: (_RETRY, True),
     1213: (_RETRY, True),
     1227: (_CONFIGURATION, False),
+    1235: (_CONFIGURATION, True),
     1264: (_DATA, True),
     1265: (_DATA, True),
     1290: (_RECONNECT, False),
@@ -142,6 +153,11 @@ def test_working(errno: int, kind: Kind, kept: bool) -> None:
 @pytest.mark.parametrize("errno", sorted({*OPENING, *WORKING, 1180, 1598, 3101, 9999}))
 def test_committing_proves_nothing_whatever_the_number(errno: int) -> None:
     assert classify(Stage.COMMITTING, errno) is Kind.UNCONFIRMED
+
+
+def test_an_outage_of_a_cluster_is_not_the_fault_of_a_users_statement() -> None:
+    assert {errno: classify_application(errno) for errno in OCEANBASE} == OCEANBASE
+    assert classify_application(1235) is _DATA
 
 
 def test_every_row_of_the_table_is_tested() -> None:
