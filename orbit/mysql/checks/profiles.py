@@ -33,6 +33,7 @@ class Rule:
     may_be_absent: bool = False
     harmless_if: str | None = None
     """What the server cannot tell us. Only a rule with such a condition can be waived."""
+    only_platform: bool = False
 
 
 _MYSQL: Final = (
@@ -102,8 +103,6 @@ class Profile:
     version: tuple[int, int] | None = None
     """The lowest version in `version_comment`, for a product whose numbers are not those of MySQL."""
     refused: str | None = None
-    no_platform: str | None = None
-    """What the platform's statements need, and this server lacks."""
 
 
 IDENTIFYING: Final = ("version", "version_comment", "basedir", "aurora_version")
@@ -120,10 +119,20 @@ OCEANBASE: Final = Profile(
             "run: ALTER SYSTEM SET enable_early_lock_release = False",
             harmless_if="your version shows such a row to no SELECT until it is durable",
         ),
+        # With NOORDER, each server numbers from a range of its own. A table takes the mode when it is created, and
+        # seekdb has neither this parameter nor the table option.
+        Rule(
+            "default_auto_increment_mode",
+            "Order",
+            "deliveries are not numbered in order, so a receiver can overlook a lost result",
+            "run: ALTER SYSTEM SET default_auto_increment_mode = 'order'",
+            may_be_absent=True,
+            harmless_if="the tables deliveries and audit have AUTO_INCREMENT_MODE = 'ORDER'",
+            only_platform=True,
+        ),
     ),
     to_set="run: SET GLOBAL {name} = {value}",
     version=(4, 3),
-    no_platform="SELECT ... FOR SHARE and FOR UPDATE OF",
 )
 
 PROFILES: Final = (

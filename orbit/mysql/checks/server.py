@@ -51,6 +51,7 @@ class Requirements:
     """The server closes a connection that uses more memory than this. It needs several copies of a large statement."""
     takes_writes: bool = True
     platform: bool = False
+    """The platform also needs named locks, and AUTO_INCREMENT numbers in order."""
 
 
 _RULES: Final = {rule.variable: rule for profile in PROFILES for rule in profile.rules}
@@ -66,7 +67,9 @@ _FACTS: Final = (
     Statement("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'"),
     Statement("SHOW SESSION VARIABLES WHERE Variable_name IN ('sql_log_bin', 'wsrep_on')"),
 )
-_EARLY_RELEASE: Final = Statement("SHOW PARAMETERS LIKE 'enable_early_lock_release'")
+_PARAMETER: Final = Statement("SHOW PARAMETERS LIKE %s", ("name",))
+# This changes nothing, but fails like GET_LOCK through a proxy that cannot keep a named lock.
+_TRY_NAMED_LOCKS: Final = Statement("DO RELEASE_LOCK('orbit-never-taken')")
 
 
 async def read_facts(transaction: Transaction) -> ServerFacts:
@@ -75,10 +78,11 @@ async def read_facts(transaction: Transaction) -> ServerFacts:
     for statement in _FACTS:
         facts |= {str(name): str(value) for name, value in await transaction.fetch(statement)}
     if profile_of(facts) is OCEANBASE:
-        # One row for each server. Name, type and value follow columns that differ between editions.
-        name = "enable_early_lock_release"
-        if values := {str(row[row.index(name) + 2]).title() for row in await transaction.fetch(_EARLY_RELEASE)}:
-            facts[name] = " and ".join(sorted(values))
+        for name in (rule.variable for rule in OCEANBASE.rules):
+            # One row for each server. Name, type and value follow columns that differ between editions.
+            rows = await transaction.fetch(_PARAMETER, {"name": name})
+            if values := {str(row[row.index(name) + 2]).title() for row in rows}:
+                facts[name] = " and ".join(sorted(values))
     return facts
 
 
@@ -90,7 +94,10 @@ async def read_version(transaction: Transaction) -> str:
 
 async def check_settings(transaction: Transaction, requirements: Requirements) -> list[Problem]:
     """Return the wrong settings, and warn of those that the environment waives. Raises StatementFailed."""
-    return waive(judge(await read_facts(transaction), requirements), os.environ.get(WAIVE_VARIABLE, ""))
+    facts = await read_facts(transaction)
+    if requirements.platform and profile_of(facts) is OCEANBASE:
+        await transaction.execute(_TRY_NAMED_LOCKS)
+    return waive(judge(facts, requirements), os.environ.get(WAIVE_VARIABLE, ""))
 
 
 def waive(problems: Sequence[Problem], names: str) -> list[Problem]:
@@ -117,7 +124,8 @@ def explain(problems: Iterable[Problem]) -> str:
 def judge(facts: ServerFacts, requirements: Requirements) -> list[Problem]:
     """Return all settings that do not meet the requirements. No I/O."""
     profile = profile_of(facts)
-    rules = [*profile.rules, *(_size(profile, name, getattr(requirements, name)) for name in _SIZES)]
+    rules = [rule for rule in profile.rules if requirements.platform or not rule.only_platform]
+    rules += [_size(profile, name, getattr(requirements, name)) for name in _SIZES]
     if requirements.takes_writes:
         name = "super_read_only" if facts.get("super_read_only") == "ON" else "read_only"
         advice = "connect to the server that takes writes, or " + profile.to_set.format(name="read_only", value="OFF")
@@ -156,8 +164,6 @@ def _other_product(profile: Profile, facts: ServerFacts, requirements: Requireme
     mysql = "MySQL {}.{} or newer".format(*requirements.version)
     if profile.refused:
         return f"{mysql}; {profile.name} {profile.refused}"
-    if requirements.platform and profile.no_platform:
-        return f"{mysql}; {profile.name} lacks {profile.no_platform}"
     numbers = re.search(r"(\d+)\.(\d+)", facts.get("version_comment" if profile.version else "version", ""))
     if numbers and (int(numbers[1]), int(numbers[2])) >= (profile.version or requirements.version):
         return None

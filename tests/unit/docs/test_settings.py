@@ -28,4 +28,5 @@ def test_the_page_has_every_setting() -> None:
     assert {problem.variable for problem in judge(WRONG, Requirements())} == rows - {
         "super_read_only",
         "enable_early_lock_release",
+        "default_auto_increment_mode",
     }

@@ -141,7 +141,7 @@ def test_only_named_rules_that_cannot_know_are_waived(caplog: pytest.LogCaptureF
     assert "wsrep_on" in warning
 
 
-def test_oceanbase_has_its_own_rules_and_runs_no_platform() -> None:
+def test_oceanbase_has_its_own_rules() -> None:
     facts = {
         "version": "5.7.25-OceanBase_CE-v4.3.5.3",
         "version_comment": "OceanBase_CE 4.3.5.3",
@@ -149,8 +149,23 @@ def test_oceanbase_has_its_own_rules_and_runs_no_platform() -> None:
         "enable_early_lock_release": "False",
     }
     assert _judged(facts) == []
-    assert "FOR UPDATE OF" in _judged(facts, Requirements(platform=True))[0]
+    assert _judged(facts, Requirements(platform=True)) == []
     assert len(_judged(facts | {"version_comment": "OceanBase 3.1.4", "enable_early_lock_release": "True"})) == 2
+
+
+@pytest.mark.parametrize(("mode", "fits"), [("Order", True), ("Noorder", False), ("Noorder and Order", False)])
+def test_only_the_platform_needs_oceanbase_to_number_in_order(mode: str, fits: bool) -> None:
+    facts = {
+        "version": "5.7.25-OceanBase_CE-v4.3.5.3",
+        "version_comment": "OceanBase_CE 4.3.5.3",
+        "read_only": "OFF",
+        "enable_early_lock_release": "False",
+        "default_auto_increment_mode": mode,
+    }
+    problems = judge(facts, Requirements(platform=True))
+    assert [one.variable for one in problems] == ([] if fits else ["default_auto_increment_mode"])
+    assert waive(problems, "default_auto_increment_mode") == []
+    assert _judged(facts) == []
 
 
 def test_a_reader_does_not_mind_a_read_only_server() -> None:
