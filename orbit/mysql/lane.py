@@ -187,7 +187,7 @@ class Lane:
             self._release()
 
     async def close(self) -> None:
-        """Close the connection permanently, within `times.cleanup_s`. Safe to repeat and to cancel."""
+        """Close the connection permanently. Each step takes at most `times.cleanup_s`. Safe to repeat and to cancel."""
         if self._busy:
             raise RuntimeError("the lane is in use")
         self._closed = True
@@ -369,14 +369,28 @@ class Lane:
     async def hang_up(self) -> None:
         """Close the connection while no statement is under way. The next call opens another one."""
         connection, self._connection = self._connection, None
-        if connection is not None:
-            await connection.leave(self._times.cleanup_s)
+        if connection is None:
+            return
+        if is_oceanbase(connection.server_version) and not connection.lost:
+            await _release_locks(connection, self._times.cleanup_s)
+        await connection.leave(self._times.cleanup_s)
 
     def _drop(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.drop()
             self.tally.dropped += 1
+
+
+async def _release_locks(connection: Connection, limit_s: float) -> None:
+    """OceanBase keeps the named locks of an ended session for up to a minute, so the next program would be refused."""
+    try:
+        async with asyncio.timeout(limit_s):
+            await connection.send(b"DO RELEASE_ALL_LOCKS()")
+    except BaseException as error:
+        connection.drop()
+        if not isinstance(error, Exception):
+            raise
 
 
 def _is_failure(error: BaseException | None) -> bool:

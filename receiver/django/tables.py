@@ -8,9 +8,9 @@ from typing import Any
 from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
-from orbit.mysql.connection.session import for_server
 from receiver.django.installed import alias
 from receiver.inbox.schema import ddl
+from receiver.setup.dialect import ddl_for
 from receiver.setup.migrate import STEPS
 
 
@@ -28,7 +28,7 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
         table = re.match(r"CREATE TABLE (?:IF NOT EXISTS )?`?(\w+)", sql)
         assert table is not None
         if table[1] not in present:
-            editor.execute(for_server(sql, connection.mysql_server_info), params=None)
+            editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
 
 
 def create_unless_migrated(using: str) -> None:

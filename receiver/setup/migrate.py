@@ -6,7 +6,7 @@ all (manual, "Atomic Data Definition Statement Support"), so after a crash at an
 and the next run goes on from there.
 
 A named lock keeps two migrations of one database apart. It belongs to the connection, so a process that dies releases
-it.
+it, on OceanBase after up to a minute.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from sqlalchemy.schema import CreateIndex
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
 from orbit.mysql.connection.hosts import Hosts
-from orbit.mysql.connection.session import for_server
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.access import sql
 from receiver.inbox.schema import FENCE_SHAPE, OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE, receiver_quarantine
+from receiver.setup.dialect import ddl_for
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -98,6 +98,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[Step] = STEP
             if check:
                 return left
             if not left:
+                await lane.hang_up()  # a refused index drops the connection, and OceanBase would then keep the lock
                 await _add_indexes(lane)
                 return done
             if done and left[0] is done[-1]:
@@ -117,8 +118,8 @@ async def _add_indexes(lane: Lane) -> None:
 
 
 async def define(lane: Lane, statement: Statement, *, budget_s: float) -> None:
-    """Like `Lane.define`, with the collation that this server has."""
-    text = for_server(statement.text, await lane.read(read_version, budget_s=budget_s))
+    """Like `Lane.define`, with the collation and the partitions for this server."""
+    text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 

@@ -1,0 +1,27 @@
+"""How the receiver's CREATE TABLE statements differ on OceanBase. No I/O.
+
+The tables that grow with each result are partitioned by receiver, so a cluster can spread the receivers and queues of
+one database. Every frequent query names one receiver, and so reads one partition and its local indexes, in their order.
+If the ids chose the partition, each page of a prune, a verify or a loss check would sort all rows that follow it.
+
+The outbox stays whole. Most of its rows name no queue, and with partitions by key, even a global index makes the
+relay's claim many times slower.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from orbit.mysql.connection.session import for_server, is_oceanbase
+
+_GROWS: Final = re.compile(r"CREATE TABLE (receiver_inbox|receiver_task_views) ")
+# Both columns are in the primary key, the only unique one, so error 1062 means the same as without partitions.
+_PARTITIONS: Final = " PARTITION BY KEY (consumer_name, queue_id) PARTITIONS 16"
+
+
+def ddl_for(sql: str, version: str) -> str:
+    """Return one of our DDL statements for the server that has this version. MySQL gets it unchanged."""
+    if is_oceanbase(version) and _GROWS.match(sql):
+        sql = sql.removesuffix(";") + _PARTITIONS
+    return for_server(sql, version)
