@@ -2,7 +2,8 @@
 
 Cancelling a statement only drops its connection. MySQL goes on with it and keeps the transaction's locks, so the
 session is killed. An account may kill its own sessions. But an id only means the same session on the same run of the
-same server, and some proxies have ids of their own. In any doubt, nothing is killed.
+same server, and some proxies have ids of their own. In any doubt, nothing is killed. OceanBase needs no
+KILL, because it ends the statement of a lost connection by itself.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.mysql.statement import Statement
 from orbit.runtime.exceptions import line_of
@@ -251,8 +254,10 @@ class Calls:
         other_id, other_server = await other.identity()
         if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
             return True
+        if other_server != server:
+            return is_oceanbase(await read_version(other))  # in a cluster, another server is no sign of a failover
         ((_, uptime_s),) = await other.fetch(_UPTIME)
-        if other_server != server or int(uptime_s) < self._now() - self._since:
+        if int(uptime_s) < self._now() - self._since:
             return False
         for found, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
             if found == session_id:

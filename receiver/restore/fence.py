@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
@@ -57,8 +59,21 @@ _SHUT_OUT: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})  # no grant, no a
 # One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
 _HIGHER: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
-_READ: Final = sql(f"SELECT {SERVER_ID}, UUID_SHORT(), MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
-_SERVER: Final = sql(f"SELECT {SERVER_ID}, UUID_SHORT()")
+_CLUSTER: Final = "OceanBase"
+
+
+def _with_server(rest: str) -> Statement:
+    """Return a query that begins with the server's name and a number that grows.
+
+    Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But no restart or new leader takes a
+    commit back there. So the cluster counts as one run of one server, and its commit number orders the readings.
+    """
+    of_cluster = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
+    return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=of_cluster.text)
+
+
+_READ: Final = _with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
+_SERVER: Final = _with_server("")
 _TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
 _RAISE: Final = sql(
     f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_HIGHER}, {_SEEN})"
@@ -217,7 +232,7 @@ def _run_of(server: str, number: int) -> str:
 
     See the MySQL manual, "Miscellaneous Functions".
     """
-    return f"{server}/{number >> 24}"
+    return server if server == _CLUSTER else f"{server}/{number >> 24}"
 
 
 async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:

@@ -113,7 +113,8 @@ _APPLICATION_CHOOSES: Final = (
 """They change what an expression means, but not whether a transaction is whole."""
 
 SERVER_ID: Final = "CONCAT_WS('/', @@server_uuid, @@port)"
-"""With the port, because servers that were copied from one data directory share their UUID."""
+"""With the port, because servers that were copied from one data directory share their UUID. Each server of
+an OceanBase cluster has its own, so another value does not prove that a connection leads to other data."""
 READ_APPLICATION: Final = f"SELECT @@GLOBAL.sql_mode, @@SESSION.max_allowed_packet, DATABASE(), VERSION(), {SERVER_ID}"
 SERVER_ZONE: Final = "DEFAULT"
 """As `time_zone` in a DSN, the zone that the server gives to new sessions."""
@@ -180,6 +181,7 @@ def set_statement(
             *(one for one in chosen if one.name not in _NOT_IN_OCEANBASE),
             Setting("ob_trx_lock_timeout", str(row_lock_s * 10**6), "innodb_lock_wait_timeout has no effect"),
             Setting("ob_query_timeout", str(3600 * 10**6), "the default is 10 s; the client has its own deadlines"),
+            Setting("ob_trx_timeout", str(86400 * 10**6), "a value below the default ends transactions"),
             Setting("ob_read_consistency", "'STRONG'", "WEAK reads old rows from a replica"),
         )
     if only_reads:

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
 from receiver.inbox import event_sql, state
@@ -50,6 +52,8 @@ _TRIES: Final = 12
 _READ_TRIES: Final = 30
 _INSERT_TAKES: Final = timedelta(seconds=CALL_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
+_FURTHER_ON_OCEANBASE: Final = timedelta(seconds=CALL_S + 2)
+"""There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds."""
 
 
 class _Overtaken(Exception):
@@ -105,6 +109,7 @@ class Run:
         """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
         self._begun = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
+        self._further = timedelta()
 
     async def begin(self) -> Position:
         """Create the run unless it exists."""
@@ -114,6 +119,8 @@ class Run:
         async def work(tx: Transaction) -> Position:
             homes = [scope for scope in self._scopes if await state.read(tx, scope, self._name) is not None]
             self._home = homes[-1] if homes else self._scope
+            if is_oceanbase(await read_version(tx)):
+                self._further = _FURTHER_ON_OCEANBASE
             ((now,),) = await tx.fetch(event_sql.NOW)
             self._begun, self._since = now, now - _INSERT_TAKES
             value = msgspec.json.encode(Position(now, by_time=True)).decode()
@@ -181,7 +188,7 @@ class Run:
 
     async def _new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
         """Find the stored events that the index does not have yet, add them to it, and return them."""
-        rows = await tx.fetch(recent, {**self._scope, "since": self._since})
+        rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._further})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE):
             for one in (await self._read(tx, event_ids[start : start + _PAGE])).values():
