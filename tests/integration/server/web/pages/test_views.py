@@ -223,7 +223,7 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
     async with served(node, platform_dsn) as url, httpx.AsyncClient(base_url=url) as client:
         link = f"find?id={api.queue_id}"
         while link:
-            page = (await client.get(link)).text
+            page = (await client.get(link)).raise_for_status().text
             found += re.findall(r'class="id" href="find\?id=(\w+)"', page)
             older = re.search(r'href="([^"]*)">Older tasks', page)
             link = "" if older is None else html.unescape(older[1])
