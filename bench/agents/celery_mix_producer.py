@@ -1,4 +1,4 @@
-"""An application that sends the tasks of the mix to Celery."""
+"""An application that sends the tasks of the mix, and finds their results in Redis."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ import json
 import redis
 
 from bench.harness.work import run_mix
-from bench.peers.celery import RESULTS
-from bench.peers.celery_mix import TASKS
+from bench.peers.celery_mix import TASKS, app
 
 
 def main() -> None:
     """Submit until stdin closes."""
-    with redis.from_url(RESULTS) as results:
+    with redis.from_url(app.conf.result_backend) as results:
 
         def succeeded() -> int:
             return sum(json.loads(one)["status"] == "SUCCESS" for one in results.mget(results.keys("*")))

@@ -1,4 +1,4 @@
-"""An application that commits the tasks of the mix to the outbox, each in its own transaction."""
+"""An application that sends the tasks of the mix, and finds their results in its own database."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 from sqlalchemy import create_engine, make_url, text
 
-from bench.agents.mix_app import TASKS
 from bench.harness.work import run_mix
+from bench.peers.celery_mix import TASKS
 
 # Without a condition, InnoDB starts threads to count, which would take CPU time from the tasks.
 STORED = text("SELECT COUNT(*) FROM receiver_task_views WHERE task_version > 0")
-SUCCEEDED = text("SELECT COUNT(*) FROM receiver_task_views WHERE state = 'SUCCEEDED'")
+SUCCEEDED = text("SELECT COUNT(*) FROM receiver_task_views WHERE state = 'SUCCEEDED' AND result = 'true'")
 
 
 def main() -> None:
@@ -21,15 +21,11 @@ def main() -> None:
     url = make_url(os.environ["ORBIT_RECEIVER_DSN"]).set(drivername="mysql+pymysql")
     with create_engine(url).connect() as connection:
 
-        def submit(kind: str) -> None:
-            with connection.begin():
-                connection.execute(TASKS[kind].statement({}))
-
         def count(query: Any) -> int:
             with connection.begin():
                 return int(connection.scalar(query))
 
-        asyncio.run(run_mix(submit, lambda: count(STORED), lambda: count(SUCCEEDED)))
+        asyncio.run(run_mix(lambda kind: TASKS[kind].delay({}), lambda: count(STORED), lambda: count(SUCCEEDED)))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
-"""An application's tasks, from the first submission to the last stored result: `receiver work --processes` and Celery.
+"""One Celery application, from the first `.delay()` to the last stored result: with `receiver work`, and on Redis.
 
-Both have 8 child processes and the tasks of `bench.harness.mix`. The application submits one task after the other, and
-each is on the disk before the next: in the outbox, or in Redis. Celery acknowledges a task after its end, stores its
-result in Redis, and prefetches as it does by default. Orbit's results end in the application's database.
+Both sides run `bench.peers.celery_mix`: 8 child processes, late acknowledgements, and the tasks of `bench.harness.mix`.
+The application sends one task after the other, and each is on the disk before the next: in the outbox, or in Redis.
+Each side stores each return value where the application can read it. `celery worker` has Redis as its result backend,
+and prefetches as it does by default. `receiver work` has no result backend, and writes to the application's database.
 
 Memory is the proportional set size (PSS) of whole process trees after each round, because forks share pages. "worker"
 is the process that runs the tasks, with its children; "all" adds the node and MySQL, or Redis.
@@ -30,18 +31,17 @@ if TYPE_CHECKING:
     from bench.harness.agent import Agent
     from bench.harness.system import System
 
-SLOTS: Final = 8
+APP: Final = "bench.peers.celery_mix:app"
 
 
 def measure(run: Run) -> None:
     """Compare rate and memory."""
     tasks = run.scaled(6) * len(KINDS)
-    command = f"work --processes --concurrency={SLOTS}"
     run.uses("Celery", f"{version('celery')}, task_acks_late=True, prefork")
     with (
         running_orbit(run) as orbit,
         orbit.agent("mix_producer") as producer,
-        running_receiver(orbit, producer, 1, command, RECEIVER_HANDLER="bench.agents.mix_app:app"),
+        running_receiver(orbit, producer, 1, "work", RECEIVER_HANDLER=APP),
         running_redis(run, orbit.folder) as other,
         other.agent("celery_mix_producer") as other_producer,
         _running_celery(other),
@@ -50,7 +50,7 @@ def measure(run: Run) -> None:
         for side in (ours, theirs):
             _work(*side, len(KINDS))  # waits for the start, and opens connections
         run.compare(
-            f"{len(KINDS)} kinds, {SLOTS} slots",
+            f"{len(KINDS)} kinds, 8 slots",
             Side("Orbit", lambda: _work(*ours, tasks)),
             Side("Celery", lambda: _work(*theirs, tasks)),
         )
@@ -58,7 +58,7 @@ def measure(run: Run) -> None:
 
 @contextmanager
 def _running_celery(system: System) -> Iterator[None]:
-    words = [sys.executable, "-m", "celery", "--app=bench.peers.celery_mix", "worker", f"--concurrency={SLOTS}"]
+    words = [sys.executable, "-m", "celery", f"--app={APP}", "worker"]
     with (system.folder / "celery.log").open("wb") as log:
         worker = spawn(words, environ=system.environ, folder=ROOT, stdout=log, stderr=log)
     try:
