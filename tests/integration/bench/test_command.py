@@ -93,3 +93,9 @@ def test_sizing_has_a_line_for_each_growing_table_and_each_command():
     assert done.returncode == 0, done.stderr
     named = {line.split("`")[1] for line in done.stdout.splitlines() if "`" in line}
     assert named >= {"tasks", "events", "receiver_inbox", "receiver_outbox", "receiver verify"}
+
+
+def test_one_celery_application_stores_all_results_on_both_sides():
+    rate, *_ = bench("application")  # it fails unless each task has succeeded
+    assert (rate["unit"], rate["subject_name"], rate["reference_name"]) == ("tasks/s", "Orbit", "Celery")
+    assert min(rate["subject"], rate["reference"]) > 0
