@@ -1,9 +1,7 @@
-"""The backend for `django.tasks`. It writes into the outbox, and the project's App runs its tasks."""
+"""The backend for `django.tasks` and its backport. It writes into the outbox, and the project's App runs its tasks."""
 
 from __future__ import annotations
 
-import hashlib
-import re
 import threading
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
@@ -12,13 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
-from django.tasks import Task, TaskContext, TaskResult
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
-from django.tasks.signals import task_enqueued, task_finished, task_started
 from django.utils import timezone
-from django.utils.json import normalize_json
 
 from orbit import sdk
 from orbit.protocol.http.tasks import LABELS_MAX
@@ -26,17 +20,20 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.app.queues import DEFAULT_QUEUE, queue_name_of
+from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
 from receiver.app.retries import TASK_RAISED, classes_of, may_retry
 from receiver.django import task_results
 from receiver.django.installed import APP, alias
 from receiver.django.project import app
-from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started
+from receiver.django.task_apis import calling_api, default_api
+from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
 from receiver.handler.origin import NotDerivable
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
+    from django.tasks import Task, TaskResult
+
     from receiver.app.task import Task as AppTask
 
 # Django's tasks have no time limits, so these are the longest that Orbit allows.
@@ -50,39 +47,50 @@ _LABEL_LENGTH: Final = 128
 _TRACEBACK_HALF: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
-_FITS_VERSION: Final = re.compile(r"[A-Za-z0-9._-]{1,58}")
 _TASKS: Final[dict[str, AppTask[Enqueued, Ended, Any]]] = {}
 """The app's task for each queue name."""
 _DEFINING: Final = threading.Lock()
 """Django makes its backends anew in each thread."""
 
 
-class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
+class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
     """Enqueues a task if, and only if, the open transaction commits. `manage.py receiver work` runs it."""
 
+    task_class: Any
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        """Raises InvalidTaskBackend for an option that the backend does not have."""
+        """Raises InvalidTaskBackend for an option that the backend does not have.
+
+        Django and the backport each make their own instance, which answers with the classes and signals of its maker.
+        """
         super().__init__(alias, params | {"OPTIONS": params.get("OPTIONS") or {}})
+        try:
+            self._api = api = calling_api()
+        except ImportError as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
+        if self.task_class is default_api().base.Task:  # a subclass may have its own
+            self.task_class = api.base.Task
         where = f"TASKS[{alias!r}]['OPTIONS']"
         if not isinstance(self.options, Mapping):
-            raise InvalidTaskBackend(f"{where} must be a dict")
+            raise api.InvalidTaskBackend(f"{where} must be a dict")
         if unknown := self.options.keys() - _OPTIONS:
-            raise InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
+            raise api.InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
         if not isinstance(self.options.get("idempotent", False), bool):
-            raise InvalidTaskBackend(f"{where}: idempotent must be True or False")
+            raise api.InvalidTaskBackend(f"{where}: idempotent must be True or False")
         labels = self.options.get("labels") or {}
         if not isinstance(labels, Mapping) or len(labels.keys() | _OWN_LABELS) > LABELS_MAX:
             most = LABELS_MAX - len(_OWN_LABELS)
-            raise InvalidTaskBackend(f"{where}: labels must be a dict of at most {most}, beside task and queue_name")
+            raise api.InvalidTaskBackend(
+                f"{where}: labels must be a dict of at most {most}, beside task and queue_name"
+            )
         try:
             self.retry_on = classes_of(self.options.get("retry_on"))
         except sdk.InvalidConfiguration as error:
-            raise InvalidTaskBackend(f"{where}: {error}") from None
+            raise api.InvalidTaskBackend(f"{where}: {error}") from None
         self._tasks = {name: _task_of(_queue_for(name)) for name in self.queues}
 
     def check(self, **_: object) -> list[checks.Error]:
@@ -95,13 +103,21 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
         return []
 
+    def validate_task(self, task: Task) -> None:
+        """Raises the InvalidTask of the caller's package."""
+        if self._api is default_api():
+            super().validate_task(task)
+        else:
+            self._api.BaseTaskBackend.validate_task(self, task)
+
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Write the task into the outbox. Raises InvalidTask, TypeError, and InvalidRequest beyond Orbit's limits."""
         self.validate_task(task)
+        api = self._api
         call = Enqueued(
             task=task.module_path,
-            args=normalize_json(args),
-            kwargs=normalize_json(kwargs),
+            args=api.normalize_json(args),
+            kwargs=api.normalize_json(kwargs),
             backend=self.alias,
             queue_name=task.queue_name,
             priority=int(task.priority),
@@ -109,9 +125,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
             enqueued_at=timezone.now(),
         )
         key = _key_for(call.task)
-        result = ready(str(key), call)
+        result = ready(api, str(key), call)
         if result.task.func is not task.func:
-            raise InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
+            raise api.InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
         start = task.run_after
         if start is not None and timezone.is_naive(start):
             start = timezone.make_aware(start, timezone.get_default_timezone())
@@ -119,12 +135,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
         with nullcontext() if connections[alias()].in_atomic_block else transaction.atomic(using=alias()):
             # With empty QUEUES, Django allows any name, which no worker could know.
             self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
-        task_enqueued.send(type(self), task_result=result)
+        api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
         """Read the receiver's tables. Raises TaskResultDoesNotExist, and InvalidTask if the task has left the code."""
-        return task_results.read(result_id)
+        return task_results.read(self._api, result_id)
 
     def _options(self, path: str, queue_name: str) -> Any:
         labels = {"task": path[-_LABEL_LENGTH:], "queue_name": queue_name[:_LABEL_LENGTH]}
@@ -146,21 +162,9 @@ def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
     """
     with _DEFINING:
         if queue_name not in _TASKS:
-            options: Any = {"queue_name": queue_name, "version": _version(queue_name)}
+            options: Any = {"queue_name": queue_name, "version": version_of(queue_name)}
             _TASKS[queue_name] = app._define(HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
         return _TASKS[queue_name]
-
-
-def _version(queue_name: str) -> str:
-    """Return the handler version of a queue, by which a worker asks for it. Stored tasks have it, so it never changes.
-
-    Releases up to 0.4.0 have given v1 to the tasks of all queues.
-    """
-    if queue_name == DEFAULT_QUEUE:
-        return "v1"
-    if _FITS_VERSION.fullmatch(queue_name):
-        return f"queue.{queue_name}"
-    return f"queue-{hashlib.sha256(queue_name.encode()).hexdigest()[:32]}"
 
 
 def _key_for(path: str) -> str:
@@ -182,28 +186,31 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     now = timezone.now()
     ended = Ended(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
-        result = started(ready(context.key or context.task_id, call), ended.attempt, now)
+        # The payload names no package, so a waiting task still runs after its code has changed to the other one.
+        _, api = task_at(call.task, default_api())
+        result = started(api, ready(api, context.key or context.task_id, call), ended.attempt, now)
     except Exception as error:
         # Nothing has run, and during a deployment the next worker may have the task.
         _note_error(ended, error)
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=ended) from error
     backend = result.task.get_backend()
-    task_started.send_robust(type(backend), task_result=result)
+    api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        first = [TaskContext(task_result=result)] if result.task.takes_context else []
-        ended.return_value = normalize_json(result.task.call(*first, *result.args, **result.kwargs))
+        first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
+        ended.return_value = api.normalize_json(result.task.call(*first, *result.args, **result.kwargs))
         ended.finished_at = timezone.now()
         _require_storable(ended)
     except KeyboardInterrupt:
         raise
     except BaseException as error:
         _note_error(ended, error)
-        task_finished.send_robust(type(backend), task_result=finished(result, ended))  # so Django logs the traceback
+        # Sent in here, so that Django logs the traceback.
+        api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, ended, retry_after_s=error.retry_after_s) from error
         again = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
         raise sdk.WorkerFailure(TASK_RAISED, again, ended) from error
-    task_finished.send_robust(type(backend), task_result=finished(result, ended))
+    api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
     return ended
 
 
