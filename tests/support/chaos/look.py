@@ -31,7 +31,7 @@ def snapshot(
 
         def rows(table: str, columns: str) -> dict[str, tuple[Any, ...]]:
             # Byte by byte, also if somebody has changed the table's collation.
-            condition = "consumer_name COLLATE utf8mb4_0900_bin = %s"
+            condition = "CAST(consumer_name AS BINARY) = CAST(%s AS BINARY)"
             cursor.execute(f"SELECT {columns} FROM {table} WHERE {condition}", (consumer_name,))
             return {row[0]: row[1:] for row in cursor.fetchall()}
 
