@@ -103,6 +103,8 @@ async def test_whatever_fails_with_two_nodes_each_row_is_there_once(pytestconfig
     seconds = FIRST_S + EVERY_S * len(CATALOGUE)
     run = await chaos(1, seconds, tmp_path, print, least_tasks=50, server=lambda: seekdb(pytestconfig.option.seekdb))
     print(run.summary())
+    # Only a lock opens a transaction there, so the proxy cannot count the statements of one.
+    assert not [one for one in run.violations.pop("only_whole_transactions_are_committed", ()) if "failed" in one]
     assert run.violations == {}
     assert run.fired == len(run.planned) == len(CATALOGUE)
     assert len(run.history.final.bookings) >= len(run.tasks) >= 50

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.chaos.history import InboxRow, Orders, Snapshot, ViewRow
 from tests.support.chaos.orders import FIRST, SECOND
@@ -98,6 +99,10 @@ def unsubmitted(receiver: DSN) -> int:
 def open_transactions(server: DSN) -> list[str]:
     """The open transactions of a server's clients, for people. Threads of the server itself have some now and then."""
     with admin_cursor(server) as cursor:
+        cursor.execute(READ_VERSION)
+        if is_oceanbase(cursor.fetchone()[0]):
+            cursor.execute("SELECT CONCAT_WS(', ', session_id, state) FROM oceanbase.__all_virtual_trans_stat")
+            return [one for (one,) in cursor.fetchall()]
         cursor.execute(
             "SELECT CONCAT_WS(', ', CONCAT(user, '@', host), trx_state, trx_started, command, info)"
             " FROM information_schema.innodb_trx JOIN performance_schema.processlist ON id = trx_mysql_thread_id"
