@@ -42,7 +42,9 @@ def _deliveries(ranges: tuple[tuple[int, str], ...]) -> Statement:
     )
     return Statement(
         f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.delivery_no FROM ({merged}) AS d"
-        " STRAIGHT_JOIN events AS e ON e.event_id = d.event_id ORDER BY d.delivery_no LIMIT %s",
+        # For a plain join, OceanBase may read all events.
+        " JOIN LATERAL (SELECT event_id, occurred_at FROM events WHERE event_id = d.event_id LIMIT 1) AS e"
+        " ORDER BY d.delivery_no LIMIT %s",
         (*("subscription_id", "number", "page") * len(ranges), "page"),
     )
 

@@ -10,7 +10,7 @@ from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records import migrate as migrating
 from orbit.server.records.tables import metadata
-from tests.support.chaos.faults import CATALOGUE
+from tests.support.chaos.faults import CATALOGUE, go_back
 from tests.support.chaos.run import chaos
 from tests.support.chaos.schedule import EVERY_S, FIRST_S
 from tests.support.database.oceanbase import SENT
@@ -100,11 +100,14 @@ def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(platfo
 async def test_whatever_fails_with_two_nodes_each_row_is_there_once(pytestconfig, tmp_path, monkeypatch):
     # A queue's transactions take turns, and through the fault proxies each is slow. The usual load would never drain.
     monkeypatch.setattr("tests.support.chaos.run.PAUSE_S", 1.0)
-    seconds = FIRST_S + EVERY_S * len(CATALOGUE)
+    # That fault replaces all rows at once, under running receivers, but seekdb ignores its LOCK TABLES.
+    faults = {name: cause for name, cause in CATALOGUE.items() if cause is not go_back}
+    monkeypatch.setattr("tests.support.chaos.run.CATALOGUE", faults)
+    seconds = FIRST_S + EVERY_S * len(faults)
     run = await chaos(1, seconds, tmp_path, print, least_tasks=50, server=lambda: seekdb(pytestconfig.option.seekdb))
     print(run.summary())
     # Only a lock opens a transaction there, so the proxy cannot count the statements of one.
     assert not [one for one in run.violations.pop("only_whole_transactions_are_committed", ()) if "failed" in one]
     assert run.violations == {}
-    assert run.fired == len(run.planned) == len(CATALOGUE)
+    assert run.fired == len(run.planned) == len(faults)
     assert len(run.history.final.bookings) >= len(run.tasks) >= 50

@@ -23,6 +23,8 @@ from tests.support.checkout import ROOT
 _RECEIVER = "tests/integration/receiver"
 _SERVER = "tests/integration/server"
 CHOSEN = {
+    # First, because the named locks of the connections that later tests cut last for another minute.
+    f"{_SERVER}/test_lookout.py": "not one_statement",
     "tests/faults/commit/test_attempts.py": "test",
     # There, a lost session holds up its whole queue, and a transaction has other statements for the proxy to count.
     "tests/faults/commit/test_platform.py": "not dark_link and not connection_was_lost",
@@ -47,7 +49,6 @@ CHOSEN = {
     f"{_SERVER}/web/pages/test_figures.py": "test",
     f"{_SERVER}/web/pages/test_views.py": "not whole_table",
     f"{_SERVER}/run/test_monitor.py": "not whole_table",
-    f"{_SERVER}/test_lookout.py": "not one_statement",
     "tests/faults/commit/test_store.py": "rst-0 or under_eight or never_reached or is_held or held_longer",
     f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
     f"{_RECEIVER}/setup/test_probe.py": "no_answer",

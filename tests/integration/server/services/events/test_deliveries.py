@@ -78,8 +78,8 @@ async def test_a_claim_leases_the_oldest_with_their_frozen_events(shop: Shop) ->
     events = [json.loads(event_text(one)) for one in leased]
     assert [event["task_id"] for event in events] == tasks[:2]
     assert {event["event_type"] for event in events} == {"task.submitted"}
-    stored = await shop.sql(f"SELECT event FROM events WHERE queue_id = '{shop.caller.queue_id}' ORDER BY occurred_at")
-    assert [event_text(one) for one in leased] == [text for (text,) in stored[:2]]
+    stored = dict(await shop.sql(f"SELECT task_id, event FROM events WHERE queue_id = '{shop.caller.queue_id}'"))
+    assert [event_text(one) for one in leased] == [stored[task_id] for task_id in tasks[:2]]
     assert [(one.attempt, one.attempt_budget, one.proof.epoch) for one in leased] == [(1, 10, 1), (1, 10, 1)]
     assert await states(shop, subscription) == [("LEASED", 1, 1), ("LEASED", 1, 1), ("PENDING", 0, 0)]
 
