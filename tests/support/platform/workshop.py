@@ -1,6 +1,7 @@
 """One queue and its workers on separate nodes: real services with a real database, without sockets.
 
-No sweeper runs here. The test calls `sweep` for one pass, and changes times in the database.
+No sweeper runs here. The test calls `sweep` for one pass, and changes times in the database. A time that must
+have come is set into the past, because OceanBase's clock steps back: a statement with a cached plan reads it late.
 """
 
 from __future__ import annotations
@@ -146,7 +147,9 @@ class Workshop:
 
     async def due(self, task_id: str) -> None:
         """Make the task available now."""
-        await self.sql("UPDATE tasks SET available_at = UTC_TIMESTAMP(6) WHERE task_id = :id", id=task_id)
+        await self.sql(
+            "UPDATE tasks SET available_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE task_id = :id", id=task_id
+        )
 
     async def ask_to_cancel(self, task_id: str) -> None:
         """Store the request to cancel, without any of its effects."""

@@ -45,7 +45,8 @@ async def end_lease(node: Node, task_id: str) -> None:
     """Let the newest attempt's lease be over, and have a sweeper see it."""
     await rows(
         node,
-        "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) WHERE task_id = :id AND state <> 'ENDED'",
+        "UPDATE attempts SET lease_until = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND"
+        " WHERE task_id = :id AND state <> 'ENDED'",
         id=task_id,
     )
     await sweep_leases(node)

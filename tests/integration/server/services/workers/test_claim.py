@@ -157,7 +157,7 @@ async def test_a_session_that_was_not_renewed_gets_nothing_until_it_is(shop: Wor
     await shop.submit()
     hand = await shop.hire()
     await shop.sql(
-        "UPDATE worker_instances SET session_until = UTC_TIMESTAMP(6) WHERE instance_id = :id",
+        "UPDATE worker_instances SET session_until = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE instance_id = :id",
         id=hand.session.instance_id,
     )
     assert await claimed(hand) == []
@@ -220,7 +220,9 @@ async def test_tasks_that_came_too_late_hide_no_others(shop: Workshop) -> None:
     """Nobody has swept them yet."""
     for _ in range(2 * Limits().claim_batch + 5):
         await shop.submit(priority=1)
-    await shop.sql("UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) WHERE queue_id = :id", id=shop.queue_id)
+    await shop.sql(
+        "UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE queue_id = :id", id=shop.queue_id
+    )
     task_id = await shop.submit(priority=1)
     assert await claimed(await shop.hire()) == [task_id]
 
@@ -236,8 +238,8 @@ async def test_a_task_that_is_not_due_is_no_reason_to_ask_again(shop: Workshop) 
     [
         "state = 'CANCELLED'",
         "available_at = UTC_TIMESTAMP(6) + INTERVAL 1 HOUR",
-        "deadline_at = UTC_TIMESTAMP(6)",
-        "latest_start_at = UTC_TIMESTAMP(6)",
+        "deadline_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND",
+        "latest_start_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND",
         "cancel_requested_at = UTC_TIMESTAMP(6)",
     ],
 )

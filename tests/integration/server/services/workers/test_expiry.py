@@ -142,7 +142,9 @@ async def test_a_task_that_waited_too_long_ends(shop: Workshop, column: str, unc
 async def test_a_running_task_is_not_ended_by_its_latest_start(shop: Workshop) -> None:
     task_id = await shop.submit()
     await (await shop.hire()).run()
-    await shop.sql("UPDATE tasks SET latest_start_at = UTC_TIMESTAMP(6) WHERE task_id = :id", id=task_id)
+    await shop.sql(
+        "UPDATE tasks SET latest_start_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE task_id = :id", id=task_id
+    )
     assert await shop.sweep() == 0
 
 
@@ -183,7 +185,9 @@ async def test_sweepers_of_several_nodes_end_each_once(shop: Workshop, platform_
     for task_id in leased:
         await shop.lapse(task_id)
     for task_id in waiting:
-        await shop.sql("UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) WHERE task_id = :id", id=task_id)
+        await shop.sql(
+            "UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE task_id = :id", id=task_id
+        )
     others = [open_node(platform_dsn, lanes=2, limits=shop.platform.limits) for _ in range(2)]
     shops = [shop, *map(shop.through, others)]
 
@@ -264,7 +268,7 @@ async def test_one_pass_of_the_sweeper_does_it_all(shop: Workshop) -> None:
     leased, late = await shop.submit(retry=RETRIES), await shop.submit(handler="other")
     await (await shop.hire()).take()
     await shop.lapse(leased)
-    await shop.sql("UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) WHERE task_id = :id", id=late)
+    await shop.sql("UPDATE tasks SET deadline_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE task_id = :id", id=late)
 
     assert await Sweeper(shop.platform).sweep_once() == 2
 
