@@ -94,10 +94,13 @@ def client(program, dsn, *arguments, given=None):
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["DROP", "TRUNCATE"])
-async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop, variables, results, api, way):
+async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop, variables, results, api, way, mysql):
     options = ("--single-transaction", "--no-tablespaces")
     if way == "TRUNCATE":
         options += ("--no-create-info", "--add-drop-trigger")
+    trigger = b""
+    if mysql.way == "seekdb":  # mysqldump fails at a trigger there
+        options, trigger = (*options, "--skip-triggers"), business.ACCOUNTS[2].encode()
     variables = variables | CREDIT
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
@@ -107,7 +110,7 @@ async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop,
             if way == "TRUNCATE":
                 tables = [name for (name,) in await admin.sql(shop, "SHOW TABLES")]
                 text = "".join(f"TRUNCATE {name};" for name in tables).encode() + b"DROP TRIGGER audited;\n" + text
-            await asyncio.to_thread(client, "mysql", shop, given=text)
+            await asyncio.to_thread(client, "mysql", shop, given=text + trigger)
             await process.logged(PAUSED)
         (replayed,) = await ran("replay --missing", variables=variables)
         assert (replayed.code, replayed.out.startswith("applied=0 ")) == (0, False)

@@ -1,5 +1,6 @@
 """What only holds for the platform on seekdb. `make test-oceanbase` runs this file last."""
 
+import asyncio
 import re
 import shutil
 
@@ -10,11 +11,14 @@ from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records import migrate as migrating
 from orbit.server.records.tables import metadata
-from tests.support.chaos.faults import CATALOGUE, go_back
+from tests.support.chaos.faults import CATALOGUE
+from tests.support.chaos.look import open_transactions
 from tests.support.chaos.run import chaos
 from tests.support.chaos.schedule import EVERY_S, FIRST_S
+from tests.support.database.dump import restore
 from tests.support.database.oceanbase import SENT
-from tests.support.database.seekdb import seekdb
+from tests.support.database.seekdb import alone, seekdb
+from tests.support.processes.waiting import eventually
 
 SPREAD = {
     "tasks",
@@ -96,18 +100,27 @@ def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(platfo
     assert not scans, "\n".join(f"{sql}\n{plan}" for sql, plan in scans.items())
 
 
+def restore_alone(dsn, tables):
+    """Let all tables go back at once, as a failover does. seekdb ignores the LOCK TABLES that does this in MySQL."""
+
+    async def transactions():
+        return await asyncio.to_thread(open_transactions, direct)
+
+    with alone(dsn) as direct:
+        asyncio.run(eventually(transactions, lambda found: not found))
+        return restore(direct, tables)
+
+
 @pytest.mark.timeout(900)
 async def test_whatever_fails_with_two_nodes_each_row_is_there_once(pytestconfig, tmp_path, monkeypatch):
     # A queue's transactions take turns, and through the fault proxies each is slow. The usual load would never drain.
     monkeypatch.setattr("tests.support.chaos.run.PAUSE_S", 1.0)
-    # That fault replaces all rows at once, under running receivers, but seekdb ignores its LOCK TABLES.
-    faults = {name: cause for name, cause in CATALOGUE.items() if cause is not go_back}
-    monkeypatch.setattr("tests.support.chaos.run.CATALOGUE", faults)
-    seconds = FIRST_S + EVERY_S * len(faults)
+    monkeypatch.setattr("tests.support.chaos.faults.restore", restore_alone)
+    seconds = FIRST_S + EVERY_S * len(CATALOGUE)
     run = await chaos(1, seconds, tmp_path, print, least_tasks=50, server=lambda: seekdb(pytestconfig.option.seekdb))
     print(run.summary())
     # Only a lock opens a transaction there, so the proxy cannot count the statements of one.
     assert not [one for one in run.violations.pop("only_whole_transactions_are_committed", ()) if "failed" in one]
     assert run.violations == {}
-    assert run.fired == len(run.planned) == len(faults)
+    assert run.fired == len(run.planned) == len(CATALOGUE)
     assert len(run.history.final.bookings) >= len(run.tasks) >= 50

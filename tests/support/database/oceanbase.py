@@ -50,6 +50,7 @@ CHOSEN = {
     f"{_SERVER}/web/pages/test_views.py": "not whole_table",
     f"{_SERVER}/run/test_monitor.py": "not whole_table",
     "tests/faults/commit/test_store.py": "rst-0 or under_eight or never_reached or is_held or held_longer",
+    "tests/faults/database/test_fence.py": "between_the_tables or real_dump",
     f"{_RECEIVER}/inbox/test_apply.py": "grouped and (at_once or racers or other_content or 250_kib)",
     f"{_RECEIVER}/setup/test_probe.py": "no_answer",
     f"{_RECEIVER}/quarantine/test_rows.py": "refused_again or stays_discarded",
