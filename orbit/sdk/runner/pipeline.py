@@ -202,6 +202,8 @@ class Pipeline:
                 live.attempt.attempt_id,
                 live.stopped,
             )
+        elif live.stopped is StopReason.DEADLINE and not call.killable:  # a child's call logs this, with the line
+            _log.warning("handler %s: attempt %s ran out of time", execution.handler, live.attempt.attempt_id)
         live.judge()
         word = call.word
         told, asked = _told(execution), live.asked

@@ -23,7 +23,7 @@ DEADLINE_S = 150
 """When a handler with this timeout must stop, because of the margin in AMPLE."""
 
 
-async def test_an_async_handler_is_cancelled_at_the_end_of_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_async_handler_is_cancelled_at_the_end_of_its_time(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     runner = quick()
     ends: list[tuple[bool, StopReason | None]] = []
 
@@ -44,6 +44,7 @@ async def test_an_async_handler_is_cancelled_at_the_end_of_its_time(monkeypatch:
         assert outcomes(platform, task_id) == ["UNKNOWN"]
         assert platform.tasks[task_id].error_code == "EXECUTION_DEADLINE"
     assert ends == [(True, StopReason.DEADLINE)]
+    assert [one.levelname for one in caplog.records if "h@v1" in one.getMessage()] == ["WARNING"]
     # The report came within the safety margin, so that it counted.
     assert runner.counts.evidence_only == 0
 
