@@ -202,15 +202,20 @@ def _check_type(argument: str, value: object, kind: type) -> None:
         raise InvalidConfiguration(f"{argument}: must be a {kind.__name__}, not a {type(value).__name__}")
 
 
-def wrong(variables: Mapping[str, str]) -> list[str]:
-    """Return the messages of all settings of `consume` that are wrong, not only of the first one."""
-    found = []
-    readers = (load_dsn, _url, Credentials.from_environment, _subscription_id, _consumer_name, _handler, wants_details)
-    for read in (*readers, _auto_replay, load_mistakes, _allowance):
+def wrong(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the messages of all settings of `consume` that are wrong, each with what to do about it."""
+    readers = {
+        load_dsn: "set it to mysql://user:password@host:port/database",
+        _url: "set it to the address of Orbit, such as https://orbit.example.com",
+        Credentials.from_environment: "set it to what the operator of Orbit gave you; see docs/credentials.md",
+        _subscription_id: "run: receiver init --subscribe",
+    }
+    found = {}
+    for read in (*readers, _consumer_name, _handler, wants_details, _auto_replay, load_mistakes, _allowance):
         try:
             read(variables)
         except WRONG as error:
-            found.append(str(error))
+            found[str(error)] = readers.get(read, "correct it; docs/reference/receiver.md lists all variables")
     return found
 
 

@@ -121,8 +121,8 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check. Checks that need a setting that is wrong are left out."""
     with importing_application():
         problems = wrong(variables)
-    for problem in problems:
-        yield Check(State.FAILED, "settings", problem, advice.for_variable(problem))
+    for problem, todo in problems.items():
+        yield Check(State.FAILED, "settings", problem, todo)
     settings = None if problems else load_consume(variables)
     subscribed = False
     if settings is not None:

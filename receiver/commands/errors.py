@@ -43,7 +43,7 @@ _EXPECTED_IF_LOADED: Final = (
 _HINTS: Final[dict[str, str]] = {
     ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
     ErrorCode.PERMISSION_DENIED: "the credential's permissions and queue",
-    ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, and the ids that you gave to the command",
+    ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, the ids that you gave, and any path in ORBIT_URL",
 }
 
 _log: Final = get_logger(__name__)

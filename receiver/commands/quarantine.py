@@ -34,6 +34,7 @@ from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, docu
 from receiver.commands.run import FAILURE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
+from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
@@ -266,7 +267,7 @@ async def _discard_copies(
     without = {chosen[one].event_id: chosen[one] for one in chosen.keys() - await rows.states(chosen)}
     async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
         said = without[event.event_id].cause or "Orbit has no cause"
-        reason = next((one for one in KEPT if said.startswith(one)), Outcome.UNAVAILABLE)
+        reason = next((one for one in KEPT if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
         refused = Refusal.of(without[event.event_id].delivery_id, event, reason, Exception(said))
         await rows.keep(refused, even_if_full=True)
     await rows.discard(*chosen)

@@ -5,7 +5,7 @@ def outbox_advice(error: BaseException) -> str:
     """Return advice for a driver's error from the INSERT into the outbox, or an empty text for any other error."""
     match error.args:
         case (1048, str(message)) if "'request_sha256'" in message:
-            return "the outbox has this key with other content: give each task its own key"
+            return "the outbox has this key with other content: only if this is other work, give it its own key"
         case (1146, str(message)) if ".receiver_outbox'" in message:
             return "the database has no outbox: use the receiver's, and run `receiver migrate` or Django's migrate"
     return ""

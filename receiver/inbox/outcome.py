@@ -11,12 +11,11 @@ Undecided              the database has not stored the event in time, or has not
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from orbit.mysql.explanations import meaning
+from receiver.inbox.cause import signature
 
 if TYPE_CHECKING:
     from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
@@ -165,8 +164,7 @@ class HandlerFailed(EventRefused):
     @property
     def signature(self) -> str:
         """What was raised, and where. It is the same for all events that fail in the same way."""
-        error = "" if self.errno is None else f" with MySQL error {self.errno}"
-        return f"{self.exception}{error} at {self.line}"
+        return signature(self.exception, self.errno, self.line)
 
     @property
     def cause(self) -> str:
@@ -175,12 +173,6 @@ class HandlerFailed(EventRefused):
 
     def __str__(self) -> str:
         return f"the handler failed for event {self.event_id}: {self.cause}"
-
-
-def meaning_of(signature: str) -> str:
-    """Return what the MySQL error in the signature of a HandlerFailed means, or an empty text."""
-    found = re.search(r" with MySQL error (\d{1,5}) at ", signature)
-    return meaning(int(found[1])) if found else ""
 
 
 class Undecided(Exception):

@@ -15,7 +15,6 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
 from receiver.inbox.outcome import Outcome
-from receiver.observe.problems import STOPPED, TESTED
 from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
@@ -47,6 +46,8 @@ LOOK_UP: Final = 64
 
 COUNT_EVERY_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""
+
+_TESTED: Final = "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
 
 
 class Monitor:
@@ -109,7 +110,7 @@ class Monitor:
         """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
         database = await self._database.get()
         failure = self.tally.handler_failure
-        outage = f"{STOPPED}{self.health.reason or TESTED}" if self.health.outage else None
+        outage = f"events cannot be stored; {self.health.reason or _TESTED}" if self.health.outage else None
         return {
             "database": database and as_typed(database),
             "orbit": None if self.consumer.connected else "not connected",

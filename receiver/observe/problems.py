@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.explanations import meaning
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.terminal.shell import option
-from receiver.inbox.outcome import Outcome, meaning_of
+from receiver.inbox.cause import read_cause
+from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
 from receiver.observe.tally import FAILURES
 from receiver.outbox.rows import MOST as COUNTED
@@ -27,10 +29,6 @@ UNSENT_S: Final = 60.0
 BEHIND_S: Final = 300.0
 """After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
-
-STOPPED: Final = "events cannot be stored; "
-TESTED: Final = "the database is tested until they can"
-"""The text of the check `outage` is STOPPED, followed by the reason if it is known, and otherwise by TESTED."""
 
 _REPAIR: Final = "Repair the function that handles these results. If you change its code, restart the receiver."
 _STAY_MISSING: Final = (
@@ -93,8 +91,6 @@ def problems(
         )
     # Orbit has no cause for what a replay has refused, or for anything if a node or a receiver is older.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
-    if refused > 0 and not repeated:
-        found.append(_quarantined(refused, None if isinstance(backlog, str) else backlog.uncounted))
     if doubt_s > DOUBT_S:
         found.append(
             Problem(
@@ -117,6 +113,9 @@ def problems(
                 urgent=True,
             )
         )
+    if refused > 0 and not repeated:
+        uncounted = None if isinstance(backlog, str) else backlog.uncounted
+        found.append(_quarantined(refused, uncounted, restored=paused or bool(missing)))
     if gone:
         found.append(
             Problem(
@@ -139,7 +138,7 @@ def problems(
                 )
             )
     else:
-        explained = bool(database) or any(checks.values()) or backlog.stopped
+        explained = bool(database) or any(text for name, text in checks.items() if name != "worker") or backlog.stopped
         found += (_failing(backlog, cause, repeated=bool(repeated)) for cause, _ in backlog.failing.most_common())
         found += _waiting(backlog, subscription_id, max(refused, 0), explained=explained, storing=storing)
     return sorted(found, key=lambda one: not one.urgent)
@@ -157,14 +156,10 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             urgent=True,
         )
     elif "outage" in failed:
-        reason = failed["outage"].removeprefix(STOPPED)
         yield Problem(
             source="receiver: outage",
-            title="Events cannot be stored",
-            advice="The database can be read, but refuses the events, or confirms no COMMIT. The receiver's log has the"
-            " reason. It takes no events, and tests every 1 to 30 s if it can go on."
-            if reason == TESTED
-            else _sentence(reason),
+            title="The receiver takes no events",
+            advice=_sentence(failed["outage"]),
             section="ReceiverCannotStore",
             urgent=True,
         )
@@ -175,6 +170,14 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             advice="The receiver tries again by itself. The lines with “reconnecting” in its log have the reason. Check"
             " that Orbit runs, and the proxy in front of it. No event is lost: Orbit keeps them.",
             section="ReceiverNotConnected",
+            urgent=True,
+        )
+    if "worker" in failed and not failed.keys() & {"orbit", "draining"}:  # either explains it
+        yield Problem(
+            source="receiver: worker",
+            title="The worker cannot run tasks",
+            advice=f"{_sentence(failed['worker'])} Its log has the details. If this lasts, restart it.",
+            section="OrbitTasksWait",
             urgent=True,
         )
     if "draining" in failed:
@@ -228,13 +231,15 @@ def _unsent(outbox: Summary | None) -> Iterator[Problem]:
         )
 
 
-def _quarantined(count: int, uncounted: str | None) -> Problem:
+def _quarantined(count: int, uncounted: str | None, *, restored: bool) -> Problem:
     more = "" if uncounted is None else f" {uncounted}, and the quarantine keeps at most {MOST:,}: there can be more."
+    if restored:
+        more += " Discard none before the replay, because a backup also brings back refusals that were settled since."
     return Problem(
         source="database",
         title="A refused event waits for a person" if count == 1 else f"{count:,} refused events wait for a person",
         advice=f"Such an event conflicts with a stored one, is not valid, or makes your handler fail.{more} Decide what"
-        " to do with it. The list has the reason:",
+        " to do with each. The list has the reason:",
         command="receiver quarantine list",
         section="ReceiverQuarantineOpen",
         urgent=True,
@@ -257,7 +262,7 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
         repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
-        if what := meaning_of(cause):
+        if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
         advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"
     stopped = _STOPPED if expired and backlog.stopped else ""
@@ -273,7 +278,7 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
 
 
 def _of_handler(cause: str | None) -> bool:
-    return cause is not None and cause.startswith(Outcome.HANDLER_FAILED)
+    return cause is not None and read_cause(cause).outcome == Outcome.HANDLER_FAILED
 
 
 def _waiting(

@@ -15,13 +15,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.checks.server import Problem
 
-_VARIABLES: Final = {
-    "ORBIT_RECEIVER_DSN": "set it to mysql://user:password@host:port/database",
-    "ORBIT_URL": "set it to the address of Orbit, such as https://orbit.example.com",
-    "ORBIT_CREDENTIALS": "set it to the file that the operator of Orbit gave you",
-    "ORBIT_SUBSCRIPTION_ID": "run: receiver init --subscribe",
-}
-
 _CREDENTIALS: Final = {
     ErrorCode.UNAUTHENTICATED: "ask the operator of Orbit for a new credential, and put it in place of the old one;"
     " see docs/credentials.md",
@@ -39,17 +32,7 @@ _GRANT: Final = re.compile(
 
 def for_problem(problem: Problem) -> str:
     """Return what to do about a wrong setting of the server, or about a difference of the tables."""
-    if problem.advice:
-        return problem.advice
-    if problem.found == "absent" and problem.needed == "a table":
-        return "run: receiver init"
-    return "change the table back; schema.sql has its definition"
-
-
-def for_variable(message: str) -> str:
-    """Return what to do about an environment variable. The message begins with its name."""
-    name = message.partition(":")[0].removesuffix("_FILE")
-    return _VARIABLES.get(name, "correct it; docs/reference/receiver.md lists all variables")
+    return problem.advice or "change the table back; schema.sql has its definition"
 
 
 def for_subscription(error: Exception) -> str:

@@ -64,7 +64,8 @@ async def check_at_start(lane: Lane) -> None:
 
     Log a warning for harmless additions to the tables, and one if the quarantine cannot be used.
     """
-    settings, tables = await lane.read(check_database, budget_s=CALL_S)
+    # Only here, because a table that goes missing later may be about to come back from a dump.
+    settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_S)
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
     if missing := await lane.read(check_quarantine, budget_s=CALL_S):
@@ -119,10 +120,10 @@ async def check_again(lane: Lane) -> None:
         raise DatabaseRefused(refused)
 
 
-async def check_database(transaction: Transaction) -> tuple[list[Problem], Differences]:
+async def check_database(transaction: Transaction, to_create: str = "") -> tuple[list[Problem], Differences]:
     """Return the wrong settings of the server, and the differences of the tables."""
     settings = await check_settings(transaction, Requirements())
-    return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES))
+    return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
 
 
 async def check_quarantine(transaction: Transaction) -> str | None:

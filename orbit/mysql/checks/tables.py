@@ -174,14 +174,16 @@ class Differences:
     harmless: tuple[str, ...]
 
 
-def judge_shape(expected: Mapping[str, TableShape], found: Mapping[str, TableShape]) -> Differences:
-    """Return all differences between the tables and the expected ones. No I/O."""
+def judge_shape(
+    expected: Mapping[str, TableShape], found: Mapping[str, TableShape], to_create: str = ""
+) -> Differences:
+    """Return all differences from the expected tables. `to_create` is the advice for a missing one. No I/O."""
     breaking: list[Problem] = []
     unwelcome: list[Problem] = []
     harmless: list[str] = []
     for name, table in expected.items():
         if name not in found:
-            breaking.append(Problem(name, "absent", "a table"))
+            breaking.append(Problem(name, "absent", "a table", advice=to_create))
         elif found[name] == VIEW:
             breaking.append(Problem(name, "a view", "a table"))
         else:

@@ -155,7 +155,7 @@ async def test_a_demo_without_tables_fails_before_it_makes_anything(
     await receiver.sql("DROP TABLE receiver_task_views")
     answer = await ran.one("demo", variables=variables)
     assert answer[:2] == (1, "")
-    assert answer.said == ["error: receiver_task_views is absent, needed: a table"]
+    assert answer.said == ["error: receiver_task_views is absent, needed: a table (run: receiver init)"]
     assert await subscriptions(platform_dsn, credentials["queue_id"]) == []
 
 

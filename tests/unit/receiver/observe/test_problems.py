@@ -70,3 +70,22 @@ def test_one_cause_is_one_problem() -> None:
     # If Orbit cannot be reached, it cannot say what is waiting either.
     assert len(problems(FINE | {"orbit": "not connected"}, None, "no answer", ID)) == 1
     assert len(problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE._replace(overdue_s=1000.0), ID)) == 1
+
+
+def test_a_worker_that_cannot_run_tasks_is_a_problem_unless_another_explains_it() -> None:
+    stalled = FINE | {"worker": "its event loop is blocked"}
+    (found,) = problems(stalled, None, IDLE, ID)
+    assert found.urgent
+    assert "event loop is blocked" in found.advice
+    for other in ("orbit", "draining"):
+        assert [one.source for one in problems(stalled | {other: "why"}, None, IDLE, ID)] == [f"receiver: {other}"]
+    # Results do not wait for the worker, so it is no excuse for late ones.
+    assert len(problems(stalled, None, IDLE._replace(overdue_s=1000.0), ID)) == 2
+
+
+def test_after_a_restore_the_replay_comes_before_any_decision_about_refused_events() -> None:
+    for signs in ({"missing": 5}, {"paused": True}):
+        replay, refused = problems(FINE, None, IDLE, ID, quarantined=5, **signs)
+        assert replay.command == "receiver replay --missing"
+        assert "replay" in refused.advice
+    assert "replay" not in problems(FINE, None, IDLE, ID, quarantined=5)[0].advice

@@ -7,20 +7,27 @@ import pytest
 from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
-from receiver.setup.advice import for_problem, for_subscription, for_variable, too_much
+from receiver.settings import wrong
+from receiver.setup.advice import for_problem, for_subscription, too_much
 
 
 def test_every_setting_of_the_server_has_its_own_advice() -> None:
     tables = for_problem(Problem("receiver_inbox.event type", "json", "mediumtext"))
     assert all(for_problem(problem) != tables for problem in judge({"max_allowed_packet": "1"}, Requirements()))
-    assert for_problem(Problem("receiver_inbox", "absent", "a table")) == "run: receiver init"
 
 
-def test_variables_are_recognised_at_the_beginning_of_the_message() -> None:
-    assert for_variable("ORBIT_SUBSCRIPTION_ID: is not set") == "run: receiver init --subscribe"
-    assert "mysql://" in for_variable("ORBIT_RECEIVER_DSN_FILE: is empty")
-    assert "operator" in for_variable("ORBIT_CREDENTIALS_FILE: is not set")
-    assert "docs/reference/receiver.md" in for_variable("RECEIVER_NAME: must be shorter")
+@pytest.mark.parametrize(
+    ("variable", "advice"),
+    [
+        ("ORBIT_SUBSCRIPTION_ID", "receiver init --subscribe"),
+        ("ORBIT_RECEIVER_DSN_FILE", "mysql://"),
+        ("ORBIT_CREDENTIALS_FILE", "operator"),
+        ("RECEIVER_NAME", "docs/reference/receiver.md"),
+    ],
+)
+def test_each_wrong_variable_gets_its_own_advice(variable, advice) -> None:
+    (todo,) = (todo for message, todo in wrong({variable: "no such thing"}).items() if variable in message)
+    assert advice in todo
 
 
 def test_only_a_wrong_subscription_is_created_again() -> None:
