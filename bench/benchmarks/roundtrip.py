@@ -2,7 +2,7 @@
 
 procrastinate defers its job in the order's transaction, and its task writes the row. Each side has its own processes
 for the application and the worker. Orbit also has a node and `receiver consume`, or a node and `receiver work`, which
-replaces its worker.
+replaces its worker. Its task and result function are async, or plain as in the README, with child processes.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ def measure(run: Run) -> None:
             ("", "consume", "bench.agents.on_result:pay", every),
             (", batch handler", "consume", "bench.agents.on_result:payments", load),
             (", receiver work", "work", "bench.agents.app:app", every),
+            (", child processes", "work", "bench.agents.app:plain", every),
         ):
             with _running_shop(run, command, handler) as (orbit, shop):
                 for case, how in cases.items():
