@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -324,20 +324,18 @@ def test_what_must_hold_holds_whatever_happens(platform_dsn: DSN) -> None:
     class OnThisPlatform(Machine):
         database = platform_dsn
 
-    run_state_machine_as_test(
-        OnThisPlatform,
-        settings=settings(
-            max_examples=12,
-            stateful_step_count=60,
-            derandomize=True,
-            database=None,
-            deadline=None,
-            suppress_health_check=list(HealthCheck),
-        ),
-    )
-    assert met >= {
+    wanted = {
         *("claimed", "claimed again", "repeated", "certain again", "too late"),
         *("SUCCEEDED APPLIED", "FAILED APPLIED", "UNKNOWN APPLIED", "CANCELLED APPLIED", "SUCCEEDED EVIDENCE_ONLY"),
         *("WAITING", "LEASED", "RUNNING", "SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW"),
         *("STALE_EPOCH", "STATE_CONFLICT", "SESSION_FENCED"),
-    }, sorted(met)
+    }
+    each = settings(
+        max_examples=12, stateful_step_count=60, database=None, deadline=None, suppress_health_check=list(HealthCheck)
+    )
+    # Hypothesis also draws constants from the modules that are loaded, so no single seed always reaches everything.
+    for number in range(5):
+        run_state_machine_as_test(seed(number)(OnThisPlatform), settings=each)
+        if met >= wanted:
+            break
+    assert met >= wanted
