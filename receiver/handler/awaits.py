@@ -13,7 +13,7 @@ import warnings
 from contextvars import Context
 from functools import cache
 from inspect import CORO_CREATED, getcoroutinestate
-from itertools import chain, compress, repeat, tee
+from itertools import chain, compress, repeat
 from operator import is_
 from types import CoroutineType, FrameType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
@@ -98,8 +98,12 @@ def _instances(kind: type, generations: Sequence[int]) -> Iterator[Any]:
     No Python code runs meanwhile, and so no other thread. That could be building a tuple, which fails while anything
     else refers to the tuple.
     """
-    objects, same = tee(chain.from_iterable(map(gc.get_objects, generations)))
-    return compress(objects, map(is_, map(type, same), repeat(kind)))
+    objects: list[Any] = []
+    fill: Iterator[Any] = filter(None, map(objects.extend, map(gc.get_objects, generations)))
+    choose = compress(objects, map(is_, map(type, objects), repeat(kind)))
+    # The list also contains itself. Unless it is cleared, that cycle keeps every object alive until a collection.
+    clear: Iterator[Any] = iter(objects.clear, None)
+    return chain(fill, choose, clear)  # the first and the last step yield nothing
 
 
 def _contents(holder: object) -> set[int]:
