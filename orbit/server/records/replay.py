@@ -29,7 +29,8 @@ _EVENTS: Final = (
 )
 _VISIBLE: Final = (
     "e.queue_id = %s AND IF(d.state IS NULL, e.event_type IN (%s)"
-    " AND (SELECT t.application_id FROM tasks AS t WHERE t.task_id = e.task_id) = %s, d.state <> 'DISCARDED')"
+    # Without the LIMIT, OceanBase makes this a join, and may read all tasks for it.
+    " AND (SELECT t.application_id FROM tasks AS t WHERE t.task_id = e.task_id LIMIT 1) = %s, d.state <> 'DISCARDED')"
 )
 _VIEWER: Final = ("subscription_id", "queue_id", "event_types", "application_id")
 
