@@ -78,7 +78,8 @@ def problems(
     found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
     repeated = checks.get("handler")
-    if repeated and not any(map(_of_handler, failing)):
+    # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
+    if repeated and not paused and not any(map(_of_handler, failing)):
         found.append(
             Problem(
                 source="receiver: handler",
@@ -113,9 +114,9 @@ def problems(
                 urgent=True,
             )
         )
-    if refused > 0 and not repeated:
+    if refused > 0 and not repeated and not paused:
         uncounted = None if isinstance(backlog, str) else backlog.uncounted
-        found.append(_quarantined(refused, uncounted, restored=paused or bool(missing)))
+        found.append(_quarantined(refused, uncounted, restored=bool(missing)))
     if gone:
         found.append(
             Problem(
@@ -138,8 +139,10 @@ def problems(
                 )
             )
     else:
-        explained = bool(database) or any(text for name, text in checks.items() if name != "worker") or backlog.stopped
-        found += (_failing(backlog, cause, repeated=bool(repeated)) for cause, _ in backlog.failing.most_common())
+        unready = any(text for name, text in checks.items() if name != "worker")
+        explained = paused or bool(database) or unready or backlog.stopped
+        causes = [] if paused else backlog.failing.most_common()
+        found += (_failing(backlog, cause, repeated=bool(repeated)) for cause, _ in causes)
         found += _waiting(backlog, subscription_id, max(refused, 0), explained=explained, storing=storing)
     return sorted(found, key=lambda one: not one.urgent)
 

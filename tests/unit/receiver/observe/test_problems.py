@@ -84,8 +84,14 @@ def test_a_worker_that_cannot_run_tasks_is_a_problem_unless_another_explains_it(
 
 
 def test_after_a_restore_the_replay_comes_before_any_decision_about_refused_events() -> None:
-    for signs in ({"missing": 5}, {"paused": True}):
-        replay, refused = problems(FINE, None, IDLE, ID, quarantined=5, **signs)
-        assert replay.command == "receiver replay --missing"
-        assert "replay" in refused.advice
+    replay, refused = problems(FINE, None, IDLE, ID, quarantined=5, missing=5)
+    assert replay.command == "receiver replay --missing"
+    assert "replay" in refused.advice
     assert "replay" not in problems(FINE, None, IDLE, ID, quarantined=5)[0].advice
+
+
+def test_failures_and_delays_during_a_restore_do_not_ask_for_a_restart() -> None:
+    for backlog in (IDLE._replace(overdue_s=1000.0), IDLE._replace(failing=Counter([CAUSE]))):
+        for checks in (FINE, FINE | {"handler": "your handler fails"}):
+            (found,) = problems(checks, None, backlog, ID, quarantined=3, paused=True)
+            assert found.command == "receiver replay --missing"
