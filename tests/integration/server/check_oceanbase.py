@@ -3,6 +3,7 @@
 import asyncio
 import re
 import shutil
+from datetime import datetime
 
 import pytest
 from sqlalchemy import Engine, UniqueConstraint, event
@@ -85,11 +86,30 @@ def test_an_interrupted_installation_ends_with_the_tables_of_the_queries_and_tak
     assert rows(dsn, "table_name", "columns", "AND column_name = 'later'") == {("tasks",)}
 
 
-def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(platform_dsn):
+@pytest.fixture
+def grown(mysql):
+    """A platform with many rows and fresh statistics. A small table is rightly read whole for a join."""
+    migrating.migrate(dsn := mysql.create_account(mysql.create_database("platform"), PLATFORM_PRIVILEGES))
+    values = {str: "n", bytes: "n", int: "n % 100", bool: "0", datetime: "NOW() - INTERVAL n SECOND"}
+    with admin_cursor(mysql.admin) as cursor:
+        cursor.execute(f"USE {dsn.database}")
+        cursor.execute("SET ob_query_timeout = 200000000")
+        for table in (metadata.tables[name] for name in SPREAD):
+            columns = [one for one in table.c if one.computed is None and one is not table.autoincrement_column]
+            cursor.execute(
+                f"INSERT INTO {table.name} ({', '.join(one.name for one in columns)})"
+                f" SELECT {', '.join(values[one.type.python_type] for one in columns)}"
+                " FROM (SELECT ROW_NUMBER() OVER () AS n FROM TABLE(GENERATOR(20000))) AS numbers"
+            )
+            cursor.execute(f"ANALYZE TABLE {table.name}")
+    return dsn
+
+
+def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(grown):
     of_platform = [sql for sql in SENT.values() if re.search(rf"\b(FROM|JOIN|UPDATE) ({'|'.join(SPREAD)})\b", sql)]
     assert len(of_platform) > 60
     scans = {}
-    with admin_cursor(platform_dsn) as cursor:
+    with admin_cursor(grown) as cursor:
         cursor.execute("SET sql_mode = CONCAT(@@sql_mode, ',NO_BACKSLASH_ESCAPES')")
         for sql in of_platform:
             cursor.execute(f"EXPLAIN BASIC {sql}")
