@@ -41,6 +41,12 @@ if TYPE_CHECKING:
 BAD = "<script>document.title = 'broken'</script>"
 
 
+@pytest.fixture(autouse=True)
+def _time_to_plan(monkeypatch):
+    """On a busy machine, OceanBase needs a page's whole time for the first run of its queries."""
+    monkeypatch.setattr(views, "ANSWER_S", 30.0)
+
+
 @asynccontextmanager
 async def served(node: Node, dsn: DSN) -> AsyncIterator[str]:
     """Serve the page of a node. Yields its URL."""
