@@ -6,6 +6,7 @@
    transaction with the others, and get at most half of the transactions.
 4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try.
 5. After a deadlock, there is one transaction at a time for a while.
+6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
 `decision.py` says what follows each try.
 """
@@ -104,11 +105,13 @@ class InboxQueue:
         budget_s: float = CALL_S,
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
+        in_order: bool = False,
     ) -> None:
         self.health = Health()
         self.tally = GroupTally()
         self._store = store
-        self._transactions = transactions
+        self._transactions = 1 if in_order else transactions
+        self._in_order = in_order
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
@@ -234,6 +237,8 @@ class InboxQueue:
                 group.append(one)
             else:
                 passed.append(one)
+                if self._in_order:
+                    break
             taken.update(names)  # also if it was passed over, so that later events of its task stay behind it
         self._waiting.extendleft(reversed(passed))
         return group
@@ -327,9 +332,11 @@ class InboxQueue:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
             again.append(entry)
-        # These entries are of different tasks, so any order is right. Sorting keeps an entry that must run alone from
-        # splitting the group of the others.
-        self._waiting.extendleft(sorted(again, key=lambda one: one.largest_group)[::-1])
+        if not self._in_order:
+            # These entries are of different tasks, so any order is right. Sorting keeps an entry that must run alone
+            # from splitting the group of the others.
+            again.sort(key=lambda one: one.largest_group)
+        self._waiting.extendleft(reversed(again))
         for (caller, decision), decided in final.items():
             if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.failed(decision.error)

@@ -7,6 +7,7 @@ gone        finds lost events that Orbit no longer has either
 watch       repeats these checks while a receiver runs
 recovery    what that receiver does before a check, and after a loss
 replay      reads events from Orbit, and stores those that are missing
+handler     calls the handler for a replay
 excused     which events need not be stored
 deliveries  reads deliveries and their events from Orbit
 """

@@ -50,8 +50,13 @@ class Recovery:
             self.health.failed(refusal)
             raise
 
-    async def replay_missing(self) -> None:
-        """Replay all events that were acknowledged and are not stored, unless a restore is still running."""
+    async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
+        """Replay all events that were acknowledged and are not stored, unless a restore is still running.
+
+        A receiver that is starting takes no deliveries until this calls `take_deliveries`, or ends.
+        """
+        if self.settings.handler is None:  # only a handler can depend on getting the older results first
+            take_deliveries()
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
         await self.fence.advance(self.lanes)

@@ -3,11 +3,15 @@
 Orbit first lists ids, so stored results never cross the network. Skipping stored events only saves work: the store
 still recognises a duplicate, also if a receiver stores the event at the same moment. No position is kept; the next run
 finds the rest.
+
+Orbit lists events in the order in which it made their deliveries. A handler can depend on that order, as when one
+result creates the row that the next one changes. So with a handler, there is one transaction at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict, deque
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -35,6 +39,7 @@ from receiver.inbox.store import Store
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.restore.excused import read_excuses
+from receiver.restore.handler import ReplayHandler
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
@@ -89,12 +94,16 @@ async def replaying(client: OrbitClient, settings: ConsumeSettings, admission: A
     """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
     pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
+    handler = None
+    if settings.handler is not None:
+        handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
+    for_store = admission.for_store | {"on_result": handler}
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
         pool(1, name="receiver-replay-aside") as aside,  # a slow handler can occupy all of `lanes`
-        InboxQueue(Store(lanes, **admission.for_store), settings.transactions) as queue,
+        InboxQueue(Store(lanes, **for_store), settings.transactions, in_order=handler is not None) as queue,
     ):
-        yield Replay(client, settings, queue, aside, admission.earlier_names)
+        yield Replay(client, settings, queue, aside, admission.earlier_names, handler=handler)
 
 
 class Replay:
@@ -110,7 +119,10 @@ class Replay:
         queue: InboxQueue,
         aside: LanePool,
         earlier_names: Sequence[str],
+        *,
+        handler: ReplayHandler | None,
     ) -> None:
+        self._handler = handler
         self._client = client
         self._subscription_id = settings.subscription_id
         self._queue = queue
@@ -227,14 +239,20 @@ class Replay:
                 events.append((entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, text, Outcome.INVALID, error)
-        for wave in zip_longest(*_chains(events)):
-            left = [one for one in wave if one is not None]
+        if self._handler is None:
+            sets = [[one for one in wave if one is not None] for wave in zip_longest(*_chains(events))]
+        else:
+            sets = [_by_version(events)]
+            self._handler.expect([event for _, event in sets[0]])
+        for one_set in sets:
+            left = one_set
             while left:
                 left = await self._store_set(left)
 
     async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
         """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
-        deadline, left = lease_clock.now() + PATIENCE_S, []
+        deadline = lease_clock.now() + PATIENCE_S
+        left: list[int] = []
         entries = [Entry(event=event, position=place, deadline=deadline) for place, (_, event) in enumerate(events)]
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
@@ -245,13 +263,13 @@ class Replay:
                     self.counts.applied += len(those) * (outcome is Outcome.APPLIED)
                     self.counts.stale += len(those) * (outcome is Outcome.STALE)
                 elif isinstance(decision.error, QueueTimeout):
-                    left += those
+                    left += (one.position for one in decided)
                 elif isinstance(decision.error, EventRefused) or decision.outcome is Outcome.INVALID:
                     for one in those:
                         await self._refuse(*one, decision.outcome, decision.error)
                 else:
                     raise decision.error
-        return left
+        return [events[place] for place in sorted(left)]
 
     async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
         refused = Refusal.of(entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error)
@@ -269,6 +287,17 @@ class Replay:
             reason=refused.detail,
             quarantined=kept,
         )
+
+
+def _by_version(events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
+    """Keep the order of the list, but let the events of one task take their places in the order of their versions.
+
+    An event from before the subscription can have a later delivery than the next one of its task.
+    """
+    of_task: defaultdict[str, deque[tuple[ReplayEntry, Event]]] = defaultdict(deque)
+    for entry, event in sorted(events, key=lambda one: one[1].task_version):
+        of_task[event.task_id].append((entry, event))
+    return [of_task[event.task_id].popleft() for _, event in events]
 
 
 def _chains(events: list[tuple[ReplayEntry, Event]]) -> Iterator[list[tuple[ReplayEntry, Event]]]:

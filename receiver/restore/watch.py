@@ -38,7 +38,7 @@ class LossWatch:
         self,
         check: LossCheck,
         lanes: LanePool,
-        repair: Callable[[], Awaitable[object]] | None,
+        repair: Callable[[Callable[[], object]], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._before = before
@@ -46,6 +46,7 @@ class LossWatch:
         self._lanes = lanes
         self._repair = repair
         self._checked = asyncio.Event()
+        self._may_start = asyncio.Event()
         self._usable = False
         self._task: asyncio.Task[None] | None = None
         self._retry_s = EVERY_S
@@ -54,10 +55,11 @@ class LossWatch:
         self.gone = 0
 
     async def start(self) -> None:
-        """Check now, and again and again until `close`."""
+        """Check now, and again and again until `close`. Wait for a repair, until it calls the function that it gets."""
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
         with suppress(TimeoutError):
             await asyncio.wait_for(self._checked.wait(), START_S)
+            await self._may_start.wait()
 
     async def close(self) -> None:
         """Interrupt a check or a repair. The next start finds what is left."""
@@ -79,6 +81,7 @@ class LossWatch:
                     _log.warning("missing events not checked", reason=reason)
                 said = type(error)
             self._checked.set()
+            self._may_start.set()
             await asyncio.sleep(EVERY_S)
 
     async def _round(self) -> None:
@@ -91,7 +94,7 @@ class LossWatch:
         self._checked.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
-            await self._repair()
+            await self._repair(self._may_start.set)
             # A repair reads everything again, which is of no use for an event that the handler always refuses.
             self._retry_at, self._retry_s = clock() + self._retry_s, min(2 * self._retry_s, RETRY_MOST_S)
             await self._compare()
