@@ -29,6 +29,7 @@ CHOSEN = {
     # There, a lost session holds up its whole queue, and a transaction has other statements for the proxy to count.
     "tests/faults/commit/test_platform.py": "not dark_link and not connection_was_lost",
     "tests/faults/commit/test_recovery.py": "test",
+    "tests/faults/process/test_backlog_node_killed.py": "survives_a_killed_node",
     f"{_SERVER}/records/test_ledger.py": "not by_its_index",
     f"{_SERVER}/services/workers/test_claim.py": "not by_their_indexes",
     f"{_SERVER}/services/workers/test_commands.py": "test",
