@@ -7,7 +7,7 @@ import subprocess
 import griffe
 import pytest
 
-from tests.compat.releases import OLDEST, PROGRAMS, TODAY, changed_copy, extract
+from tests.compat.releases import NEWEST, OLDEST, PROGRAMS, TODAY, changed_copy, extract
 
 ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
 PUBLIC = (
@@ -18,8 +18,10 @@ PUBLIC = (
     "orbit.sandbox.pytest_plugin",
     "receiver",
     "receiver.outbox",
+    "receiver.celery",
     "receiver.django",
     "receiver.django.outbox",
+    "receiver.django.tasks",
     "receiver.testing",
     *(f"orbit.protocol.{name}" for name in ALIASES),
 )
@@ -54,6 +56,8 @@ def modules(tree):
         for member in module.members.values():
             if not member.is_alias and member.is_module:
                 member.public = False
+    if tasks := found.get("receiver.django.tasks"):
+        tasks["Backend"].public = True  # `__all__` cannot name it, because it needs Django 6
     return found
 
 
@@ -98,6 +102,12 @@ def reduced(tmp_path_factory):
     tree = changed_copy(tmp_path_factory.mktemp("reduced"))
     exports = tree.root / "orbit/sdk/__init__.py"
     exports.write_text(exports.read_text().replace('    "Welcome",\n', "").replace(", Welcome", ""))
+    for name, old, new in (
+        ("receiver/celery/writing.py", "def joining(session", "def joining(connection"),
+        ("receiver/django/tasks.py", "class Aborted", "class GivenUp"),
+        ("receiver/django/backend.py", "def get_result(", "def find_result("),
+    ):
+        (tree.root / name).write_text((tree.root / name).read_text().replace(old, new))
     for path in (tree.root / "orbit/server").rglob("*.py"):
         if '"--output"' in (text := path.read_text()):
             path.write_text(text.replace('"--output"', '"--into"'))
@@ -108,6 +118,12 @@ def reduced(tmp_path_factory):
 def test_a_removed_name_and_a_removed_flag_are_found(release, reduced):
     assert any("Welcome" in one and "removed" in one for one in broken_names(release, reduced))
     assert "orbit-admin bootstrap --output was removed" in broken_inputs(release, reduced)
+
+
+@pytest.mark.long
+def test_a_change_for_celery_or_django_tasks_is_found(tree_of, reduced):
+    found = "\n".join(broken_names(tree_of(NEWEST), reduced))
+    assert [name for name in ("joining", "Aborted", "get_result") if name not in found] == []
 
 
 @pytest.mark.long

@@ -14,6 +14,8 @@ from tests.compat.releases import PROGRAMS, TODAY
 
 LAST_WITH_64_KINDS = "5107209d"
 
+pytestmark = pytest.mark.long  # as are all programs of a release that is not the newest
+
 
 @pytest.fixture(scope="module")
 def old(tree_of):

@@ -41,13 +41,13 @@ class Installation(ExitStack):
     def show(self, *command):
         return json.loads(self.run(*command, "--json"))
 
-    def run_until(self, count, rows, *command):
-        """Run a command until the receiver's database has so many of these rows. Return its output."""
+    def run_until(self, count, rows, *command, dsn=None):
+        """Run a command until a database, by default the receiver's, has so many of these rows. Return its output."""
         with self.tree.start(self.environ, *command) as process:
 
             def found():
                 assert process.poll() is None, f"{command} has ended"
-                return query(self.inbox, f"SELECT COUNT(*) FROM {rows}")[0][0] >= count
+                return query(dsn or self.inbox, f"SELECT COUNT(*) FROM {rows}")[0][0] >= count
 
             wait_until(found, f"{count} of {rows}")
             process.terminate()

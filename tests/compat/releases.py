@@ -32,9 +32,11 @@ RELEASES = {
     "52492b9": Stores(platform="0036", receiver=3, window=1000),
     "88e6cd44": Stores(platform="0041", receiver=4, window=1000),
     "5107209d": Stores(platform="0043", receiver=5, window=1000),
+    "42c83482": Stores(platform="0043", receiver=5, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
+FIRST_WITH_CELERY = "42c83482"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"
