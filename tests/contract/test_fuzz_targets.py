@@ -56,6 +56,8 @@ def breaks(*_: object, **__: object) -> Never:
         ("events", targets, "without_result", lambda text: text, "AssertionError"),
         ("frames", Requested, "__init__", breaks, "IndexError"),
         ("mysql", MySQLSession, "from_server", breaks, "IndexError"),
+        ("mysql", MySQLSession, "idle", True, "AssertionError"),
+        ("mysql", MySQLSession, "idle", False, "AssertionError"),
         ("sql", targets, "literal", lambda text: f"'{text}'", "AssertionError"),
         ("websocket", MessageReader, "feed", breaks, "IndexError"),
     ],

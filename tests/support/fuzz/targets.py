@@ -28,7 +28,7 @@ from tests.support.wire.worker_conversations import WorkerPair
 from toxiproxy.common.errors import ProtocolViolation
 from toxiproxy.mysql import sql
 from toxiproxy.mysql.packets import PacketReader, encode
-from toxiproxy.mysql.session import MySQLSession
+from toxiproxy.mysql.session import Command, MySQLSession
 from toxiproxy.websocket.stream import HeadReader, MessageReader
 
 LIMITS: Final = Limits()
@@ -121,15 +121,21 @@ def _frames() -> list[bytes]:
 
 
 def read_mysql(data: bytes) -> None:
-    """Both directions of a connection. A piece begins with a byte: its direction, and its length from 0 to 127."""
-    session, ends = MySQLSession(), (PacketReader(), PacketReader())
+    """Both directions of a connection. The session is idle exactly when each request has had its one round trip.
+
+    A piece begins with a byte: its direction, and its length from 0 to 127.
+    """
+    session, ends, requests = MySQLSession(), (PacketReader(), PacketReader()), 0
     with suppress(ProtocolViolation):
         while data:
             from_client, size = data[0] & 1, data[0] >> 1
             piece, data = data[1 : 1 + size], data[1 + size :]
             for packet in ends[from_client].feed(piece):
-                (session.from_client if from_client else session.from_server)(packet)
-                assert session.idle or session.round_trips >= 0
+                seen = (session.from_client if from_client else session.from_server)(packet)
+                if isinstance(seen, Command) and seen.expects_reply:
+                    requests += 1
+                assert session.round_trips <= requests
+                assert session.idle == (session.round_trips == requests)
 
 
 def _mysql() -> list[bytes]:
