@@ -1,4 +1,4 @@
-"""`python -m bench.report`: write the results in bench/results to docs/benchmarks.md, as a table and plots."""
+"""`python -m bench.report`: write the main results in bench/results to docs/benchmarks.md, as a table and plots."""
 
 from __future__ import annotations
 
@@ -16,6 +16,22 @@ RESULTS: Final = ROOT / "bench" / "results"
 PAGE: Final = ROOT / "docs" / "benchmarks.md"
 PLOTS: Final = ROOT / "docs" / "benchmarks"
 BEGIN, END = "<!-- made by python -m bench.report -->\n", "<!-- end -->\n"
+SHOWN: Final = {
+    "roundtrip": ("32 at a time", "32 at a time, child processes", "idle, 50 ms between orders, child processes"),
+    "worker": ("concurrency 8", "concurrency 32", "idle, submit to handler"),
+    "application": ("100 kinds, 8 slots",),
+    "handler": ("text", "ORM", "Core, reference without views"),
+    "django_handler": ("text", "ORM"),
+    "children": (
+        "empty tasks, 8 slots",
+        "tasks that compute, 2 slots",
+        "a quick task, processes",
+        "a quick task, threads",
+    ),
+    "scale": ("one queue", "four queues"),
+    "start": ("django.setup()",),
+}
+"""The cases of each benchmark that help a user to decide. The others are for those who work on that code."""
 
 
 class Line(NamedTuple):
@@ -34,6 +50,17 @@ class Line(NamedTuple):
 def read(folder: Path) -> list[dict[str, Any]]:
     """Read all result files, sorted by name."""
     return [json.loads(path.read_text()) | {"file": path.stem} for path in sorted(folder.glob("*.json"))]
+
+
+def shown(files: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the files of `SHOWN` in its order, each with only the comparisons that the page shows."""
+    by_name = {file["file"]: file for file in files}
+    return [_only(by_name[name], cases) for name, cases in SHOWN.items() if name in by_name]
+
+
+def _only(file: dict[str, Any], cases: Sequence[str]) -> dict[str, Any]:
+    results = [one | {"lines": [line for line in one["lines"] if line["case"] in cases]} for one in file["results"]]
+    return file | {"results": results}
 
 
 def lines(files: Iterable[dict[str, Any]]) -> list[Line]:
@@ -72,6 +99,7 @@ def table(files: Sequence[dict[str, Any]]) -> str:
         for line in lines(files)
     ]
     machines = sorted({_machine(file["machine"]) for file in files})
+    versions = sorted({file["machine"]["version"] for file in files})
     busy = max(file["machine"]["busy_before"] for file in files)
     setups = dict(sorted({name: text for file in files for name, text in file["setup"].items()}.items()))
     if any(file["file"] == "worker" for file in files):
@@ -80,6 +108,7 @@ def table(files: Sequence[dict[str, Any]]) -> str:
         [
             *rows,
             "",
+            f"- Result Inbox: {', '.join(versions)}",
             *(f"- Machine: {machine}" for machine in machines),
             f"- CPU time that others used just before a benchmark began: {busy:.0%} at most",
             *(f"- {name}: {settings}" for name, settings in setups.items()),
@@ -158,7 +187,7 @@ def _save(figure: Any, path: Path) -> None:
 
 def main() -> None:
     """Write table and plots."""
-    files = read(RESULTS)
+    files = shown(read(RESULTS))
     PAGE.write_text(insert(PAGE.read_text(), table(files)))
     if files:
         PLOTS.mkdir(exist_ok=True)

@@ -6,6 +6,9 @@ idle, one event at a time is measured from the call that causes it (for Orbit th
 publication) to the confirmation of its transaction.
 
 NATS does not store tasks. Its producer reports what happened, while Orbit's platform first decides and stores it.
+A single JetStream server also confirms an acknowledgement before it writes it, even with `sync_interval=always`. It
+writes them at most every 100 ms (`updateAcks` and `flushLoop` in nats-server 2.15.0-dev), so a crash can undo them,
+while Orbit commits each first. The receiver for NATS waits for no confirmation, and writes no log.
 """
 
 from __future__ import annotations

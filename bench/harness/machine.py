@@ -1,4 +1,4 @@
-"""The machine and the commit of a measurement."""
+"""The machine, the version and the commit of a measurement."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import re
 import subprocess
 import tempfile
 import time
+import tomllib
 from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
@@ -27,6 +28,7 @@ def describe(folder: Path | None = None) -> dict[str, str | int | float]:
         "python": platform.python_version(),
         "fdatasync_ms": round(_fdatasync_ms(folder), 3),
         "busy_before": round(_busy(), 2),
+        "version": tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"],
         "commit": _commit(),
         "at": datetime.now(UTC).isoformat(timespec="seconds"),
     }

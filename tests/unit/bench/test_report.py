@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from bench.report import BEGIN, END, PAGE, RESULTS, insert, lines, read, table
+from bench.report import BEGIN, END, PAGE, RESULTS, SHOWN, insert, lines, read, shown, table
 
 
 def result(unit: str, better: str, *ratios: float) -> dict[str, Any]:
@@ -13,6 +13,7 @@ def result(unit: str, better: str, *ratios: float) -> dict[str, Any]:
         "ratio_min": ratios[0], "ratio_median": ratios[1], "ratio_max": ratios[2],
     }  # fmt: skip
     machine = {"cores": 2, "cpu": "Z80", "memory_gib": 1, "kernel": "6.1", "python": "3.11.7", "busy_before": 0.02}
+    machine["version"] = "1.2.3"
     results = [{"subject_name": "Orbit", "reference_name": "other", "lines": [line]}]
     return {"file": "worker", "machine": machine, "setup": {"MySQL": "9.7"}, "results": results}
 
@@ -27,6 +28,7 @@ def test_more_is_better_whatever_the_unit() -> None:
 def test_the_table_names_both_sides_the_machine_and_the_settings() -> None:
     made = table([result("tasks/s", "higher", 1, 2, 4)])
     assert "| worker | idle | tasks/s | Orbit: 20 | other: 10 | **2.00** (1.00 to 4.00) |" in made
+    assert "- Result Inbox: 1.2.3" in made
     assert "- Machine: 2 cores of Z80" in made
     assert "- MySQL: 9.7" in made
 
@@ -37,4 +39,13 @@ def test_only_what_is_between_the_marks_is_replaced() -> None:
 
 def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text()
-    assert page == insert(page, table(read(RESULTS)))
+    assert page == insert(page, table(shown(read(RESULTS))))
+
+
+def test_the_page_has_exactly_the_chosen_cases() -> None:
+    chosen = {(name, case) for name, cases in SHOWN.items() for case in cases}
+    assert {(line.bench, line.case) for line in lines(shown(read(RESULTS)))} == chosen
+
+
+def test_the_page_has_the_results_of_one_version_on_one_machine() -> None:
+    assert len({(file["machine"]["version"], file["machine"]["cpu"]) for file in shown(read(RESULTS))}) == 1

@@ -1,40 +1,64 @@
-"""The rounded figures of the READMEs and of the top of docs/benchmarks.md are measured ones, of the named machine."""
+"""Each row of the READMEs' table of speed has the rounded figures of its own measurement."""
 
 import re
+from typing import NamedTuple
 
 import pytest
 
-from bench.report import RESULTS, read
+from bench.report import RESULTS, read, shown
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 
-FILES = read(RESULTS)
+FILES = {file["file"]: file for file in shown(read(RESULTS))}
+HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
 
 
-def measured(files):
-    """Each comparison as its subject's and its reference's value, rounded to two digits."""
-    lines = (line for file in files for result in file["results"] for line in result["lines"])
-    return {tuple(float(f"{line[side]:.2g}") for side in ("subject", "reference")) for line in lines}
+class Source(NamedTuple):
+    """What a row reports, and a word by which it names the other side. Of several cases, each side's best counts."""
+
+    benchmark: str
+    cases: tuple[str, ...]
+    unit: str
+    other: str
 
 
-def printed(*cells):
-    return tuple(float(re.search(r"\d[\d,.]*", cell)[0].replace(",", "")) for cell in cells)
+ROWS = [
+    Source("roundtrip", ("32 at a time, child processes",), "tasks/s", "procrastinate"),
+    Source("roundtrip", ("idle, 50 ms between orders, child processes",), "p50 ms", "procrastinate"),
+    Source("worker", ("concurrency 8", "concurrency 32"), "tasks/s", "procrastinate"),
+    Source("application", ("100 kinds, 8 slots",), "tasks/s", "Redis"),
+    Source("handler", ("text",), "events/s", "SQLAlchemy"),
+    Source("django_handler", ("ORM",), "events/s", "Django"),
+]
+"""In the order of the table."""
 
 
-@pytest.mark.parametrize("row", Page("benchmarks.md").table("| question"), ids=lambda row: row[0])
-def test_a_row_at_the_top_is_a_result_of_its_benchmark_and_machine(row):
-    _, subject, reference, source = row
-    name, machine = source.replace("`", "").split(", ")
-    (file,) = (one for one in FILES if one["file"] == name)
-    assert machine in file["machine"]["cpu"]
-    assert printed(subject, reference) in measured([file])
+def measured(source, side):
+    """The best value of "subject" or "reference", rounded to two digits."""
+    lines = [line for result in FILES[source.benchmark]["results"] for line in result["lines"]]
+    lines = [line for line in lines if line["case"] in source.cases and line["unit"] == source.unit]
+    assert len(lines) == len(source.cases)
+    best = max if lines[0]["better"] == "higher" else min
+    return float(f"{best(line[side] for line in lines):.2g}")
 
 
-@pytest.mark.parametrize(("name", "header"), [("README.md", "| work"), ("README.zh.md", "| 负载")])
-def test_a_readme_has_only_figures_of_the_machine_that_it_names(name, header):
-    text = (ROOT / name).read_text()
-    files = [one for one in FILES if one["machine"]["cpu"] in text]
-    assert len({one["machine"]["cpu"] for one in files}) == 1
-    rows = {printed(subject, reference) for _, subject, reference in Page(f"../{name}").table(header)}
-    assert rows
-    assert rows <= measured(files)
+def printed(cell):
+    return float(re.search(r"\d[\d,.]*", cell)[0].replace(",", ""))
+
+
+@pytest.mark.parametrize("name", HEADERS)
+def test_each_row_has_the_figures_of_its_own_measurement(name):
+    rows = Page(f"../{name}").table(HEADERS[name])
+    for source, (work, ours, theirs) in zip(ROWS, rows, strict=True):
+        assert printed(ours) == measured(source, "subject"), work
+        assert printed(theirs) == measured(source, "reference"), work
+        assert source.other in theirs, work
+
+
+@pytest.mark.parametrize("name", HEADERS)
+def test_a_readme_names_the_machine_and_the_version_of_its_figures(name):
+    (section,) = (one for one in (ROOT / name).read_text().split("\n## ") if HEADERS[name] in one)
+    for source in ROWS:
+        machine = FILES[source.benchmark]["machine"]
+        assert machine["cpu"] in section
+        assert machine["version"] in section
