@@ -1,4 +1,4 @@
-"""A lane is a connection that runs one transaction at a time. All commits of this project go through this module.
+"""A lane is a connection that runs one transaction at a time. It commits each result and each change in Orbit.
 
 `run` returns only after the OK packet of COMMIT was read. Every failure before COMMIT raises NotCommitted, after a
 ROLLBACK or after the connection was dropped. After COMMIT was passed to the socket, every other end (an error packet, a
