@@ -62,7 +62,7 @@ groups:
           summary: "Committed tasks have not reached Orbit for 5 minutes."
           runbook_url: "docs/operations.md#receiveroutboxwaits"
       - alert: ReceiverOutboxRefused
-        expr: max(receiver_outbox_tasks{state="refused"}) > 0
+        expr: max(receiver_outbox_tasks{state="refused"}) > 0 or max(receiver_outbox_changed_tasks) > 0
         labels: {severity: ticket}
         annotations:
           summary: "Tasks in the outbox wait for a person: {{ $value }}."

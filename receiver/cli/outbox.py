@@ -19,7 +19,8 @@ def outbox() -> None:
     """Look at tasks that are not submitted yet.
 
     Your application commits tasks into the outbox, and a running receiver submits them to Orbit. A task that cannot be
-    submitted as it is becomes `refused`, and stays until you retry or discard it.
+    submitted as it is becomes `refused`, and stays until you retry or discard it. So does a task that a replay has made
+    and that Orbit does not know.
     """
 
 

@@ -31,10 +31,11 @@ def bind() -> None:
 
 @click.command(cls=LazyCommand, work="receiver.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
 def dismiss() -> None:
-    """Stop reporting the handler's past mistakes, and lost results.
+    """Stop reporting the handler's past mistakes, lost results and changed tasks.
 
-    Until you run this, `receiver status` reports a write that was not part of its event's transaction, and lost
-    results that Orbit no longer has, because your rows may be doubled or missing. What happens again is reported again.
+    Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
+    results that Orbit no longer has, and tasks that had other arguments in a replay, because your rows may be doubled,
+    missing or wrong. What happens again is reported again.
     """
 
 

@@ -64,6 +64,10 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         say("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if done.gone:
         say(f"events that Orbit removed or discarded during the replay: {done.gone}")
+    if done.held_tasks:
+        say(f"tasks that the replay has made, and that wait for a person: {done.held_tasks}; see: receiver status")
+    if done.changed_tasks:
+        say(f"tasks that had other arguments in the replay: {done.changed_tasks}; see: receiver status")
     if done.refused:
         fail("not all events were stored; see `receiver quarantine list`, remove the cause, and replay again", FAILURE)
     if task_id is not None and not done.listed:

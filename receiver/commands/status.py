@@ -66,6 +66,7 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     repeat = None
     if not as_json:
         repeat = found.pop("tasks_not_started_command", None)
+        found.pop("outbox_changed_keys", None)
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
             if events := found.get(name):
                 found[name] = ", ".join(f"{number} {what}" for what, number in events.items())
@@ -160,6 +161,8 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
     if (outbox := signs.get("outbox")) is not None:
         behind_s = round(outbox.behind_s, 1)
         found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
+        if outbox.changed.keys:
+            found["outbox_changed_keys"] = outbox.changed.keys
     return found, wrong, silent
 
 

@@ -31,3 +31,6 @@ class Origin:
 
 ORIGIN: Final[ContextVar[Origin | None]] = ContextVar("receiver_origin", default=None)
 """Unlike the call itself, this is also set in its `on_commit` callbacks, because a replay runs those again too."""
+
+REPLAYED_TASK: Final[ContextVar[str | None]] = ContextVar("receiver_replayed_task", default=None)
+"""In a call for an acknowledged result that is replayed, and in its callbacks, this is the id of the result's task."""

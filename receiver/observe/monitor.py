@@ -182,6 +182,11 @@ class Monitor:
             yield metrics.gauge(
                 "receiver_outbox_oldest_waiting_seconds", "The age of the oldest waiting task.", summary.behind_s
             )
+            yield metrics.gauge(
+                "receiver_outbox_changed_tasks",
+                "Tasks that had other arguments in a replay, until they are dismissed.",
+                len(summary.changed.keys),
+            )
 
     def _collect(self, waiting: int | None) -> Iterator[Metric]:
         counts, tally, load = self.consumer.counts, self.tally, self._lanes.load

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
-    from receiver.outbox.rows import Summary
+    from receiver.outbox.rows import Listed, Summary
 
 STORING_S: Final = 60.0
 """A receiver that has stored an event within this time is at work."""
@@ -34,6 +34,10 @@ _REPAIR: Final = "Repair the function that handles these results. If you change 
 _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
+)
+_ANNOUNCE: Final = (
+    " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"
+    " the second kind."
 )
 _IN_A_ROW: Final = f"Your handler has failed for at least {FAILURES} new events in a row"
 _STOPPED: Final = "No other events are sent, because expired deliveries take all places in the subscription's window. "
@@ -204,20 +208,67 @@ def _mistake(recorded: Recorded) -> Problem:
     )
 
 
-def _unsent(outbox: Summary | None) -> Iterator[Problem]:
-    def tasks(count: int) -> str:
-        return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
+def _tasks(count: int) -> str:
+    return "1 task" if count == 1 else f"{'At least ' if count >= COUNTED else ''}{count:,} tasks"
 
-    if outbox is not None and outbox.refused:
+
+def _named(tasks: Listed) -> str:
+    more = len(tasks.keys) - len(tasks.named)
+    return ", ".join(tasks.named) + (f", and {more:,} more" if more else "")
+
+
+def _replayed(outbox: Summary) -> Iterator[Problem]:
+    """Yield the problems of tasks that result functions have submitted in a replay."""
+    if outbox.unchecked:
         yield Problem(
             source="outbox",
-            title=f"{tasks(outbox.refused)} cannot be submitted",
+            title=f"A replay has not compared {_tasks(outbox.unchecked).lower()} with Orbit yet",
+            advice="It does so at its end. If no replay is running, run this with the settings of their queue:",
+            command="receiver replay --missing",
+            section="ReceiverOutboxRefused",
+            urgent=True,
+        )
+    if outbox.held.keys:
+        yield Problem(
+            source="outbox",
+            title=f"A replay has made {_tasks(len(outbox.held.keys)).lower()} that Orbit is not known to have",
+            advice=f"These wait for you: {_named(outbox.held)}. Either the same work has run under another key, because"
+            " the results first committed in another order. Then give it up with `receiver outbox discard KEY`. Or the"
+            " restore has lost the task before it was sent, and it must still run."
+            f"{_ANNOUNCE if any('celery.announce' in one for one in outbox.held.named) else ''}"
+            " `receiver outbox list` has the result that has made each. To send all:",
+            command="receiver outbox retry --all",
+            section="ReceiverOutboxRefused",
+            urgent=True,
+        )
+    if outbox.changed.keys:
+        yield Problem(
+            source="outbox",
+            title=f"A replay has given {_tasks(len(outbox.changed.keys)).lower()} other arguments than Orbit has",
+            advice=f"These do not run again: {_named(outbox.changed)}. Their results, and the later steps of a chain,"
+            " are for the first arguments. If those have AUTO_INCREMENT numbers, they may now mean other rows."
+            " `receiver status --json` has the keys, and `orbit task show --key KEY` the first arguments. When you have"
+            " checked your rows, run:",
+            command="receiver dismiss",
+            section="ReceiverOutboxRefused",
+            urgent=True,
+        )
+
+
+def _unsent(outbox: Summary | None) -> Iterator[Problem]:
+    if outbox is None:
+        return
+    yield from _replayed(outbox)
+    if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
+        yield Problem(
+            source="outbox",
+            title=f"{_tasks(refused)} cannot be submitted",
             advice="Such a task is set aside until you retry or discard it. The list has the reason:",
             command="receiver outbox list",
             section="ReceiverOutboxRefused",
             urgent=True,
         )
-    if outbox is not None and (outbox.reason or outbox.unserved or outbox.behind_s > UNSENT_S):
+    if outbox.reason or outbox.unserved or outbox.behind_s > UNSENT_S:
         if outbox.unserved:
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
         elif outbox.reason:
@@ -226,7 +277,7 @@ def _unsent(outbox: Summary | None) -> Iterator[Problem]:
             advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
         yield Problem(
             source="outbox",
-            title=f"{tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
+            title=f"{_tasks(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",
             advice=f"{advice} Nothing is lost. To see the tasks:",
             command="receiver outbox list",
             section="ReceiverOutboxWaits",

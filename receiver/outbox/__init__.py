@@ -9,6 +9,7 @@ progress              the query with which the application reads a task's state 
 relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
+replayed, changed     the tasks that a replay derives again, and those of them that had other arguments
 claims, rows          the SQL of the relay, and that of commands and pages
 """
 

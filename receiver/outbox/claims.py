@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.inbox.access import sql
+from receiver.outbox import changed
 from receiver.outbox.outcome import HELD, State
 from receiver.outbox.request import NO_QUEUE, valid_time
 
@@ -126,8 +127,11 @@ async def claim(
     return rows
 
 
-async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult]) -> None:
-    """Record the outcomes. A row that the application has locked meanwhile is left for a later try."""
+async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Claimed, SendResult], *, own: str) -> None:
+    """Record the outcomes. A row that the application has locked meanwhile is left for a later try.
+
+    `own` is the relay's queue.
+    """
     tried = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
     failed: dict[SendResult, list[str]] = defaultdict(list)
@@ -148,3 +152,4 @@ async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Clai
         writes.append((MARK_SUBMITTED, {"queue_id": queue_id, "keys": [*submitted], "task_ids": [*submitted.values()]}))
     for write in writes:
         await transaction.execute(*write)
+    await changed.note(transaction, own, [row.key for row, one in outcomes.items() if one.other_payload])

@@ -14,7 +14,9 @@ from typing import Any, Final
 import msgspec
 
 from orbit.protocol.json import strict
+from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.keys import DerivedKey
+from receiver.outbox.replayed import unchecked_reason
 
 _DISCARDED: Final = "receiver_outbox.state = 'discarded'"
 _SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
@@ -47,7 +49,7 @@ BY_PAYLOAD: Final = _if_known(_SAME_PAYLOAD)
 _INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s, UNHEX(%(request_hex)s),"
-    " %(request_bytes)s, %(request_sha256)s, %(trace)s, 'waiting', NULL, UTC_TIMESTAMP(6),"
+    " %(request_bytes)s, %(request_sha256)s, %(trace)s, {}, UTC_TIMESTAMP(6),"
     " SUBDATE(UTC_TIMESTAMP(6), %(priority)s)) "
 )
 
@@ -61,14 +63,17 @@ _decode: Final = msgspec.json.Decoder(_Request).decode
 
 def insert_for(row: dict[str, Any]) -> str:
     """Return the INSERT whose parameters are the values of `row_of`, or those of `by_payload`."""
+    insert = _INSERT.format("%(state)s, %(reason)s" if "state" in row else "'waiting', NULL")
     if "payload_bytes" in row:
-        return _INSERT + BY_PAYLOAD
-    return _INSERT + (BY_EITHER_CONTENT if "earlier_sha256" in row else BY_CONTENT)
+        return insert + BY_PAYLOAD
+    return insert + (BY_EITHER_CONTENT if "earlier_sha256" in row else BY_CONTENT)
 
 
 def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Return the values of `row_of` for an app's task with this key."""
     if isinstance(key, DerivedKey):
+        if (source := REPLAYED_TASK.get()) is not None:
+            row = row | {"state": "refused", "reason": unchecked_reason(source)}
         return row | _compared(b"", b"")  # every payload begins with nothing
     request = bytes.fromhex(row["request_hex"])
     written = bytes(_decode(request).payload)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, TypeVar
 
 from orbit.protocol.events.event import Event
+from receiver.outbox.replayed import is_unchecked
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -57,7 +58,7 @@ class Progress(NamedTuple):
     @property
     def set_aside(self) -> bool:
         """Whether the task is not submitted unless a person decides so."""
-        return self.state in {"refused", "discarded"}
+        return self.state == "discarded" or (self.state == "refused" and not is_unchecked(self.reason))
 
 
 def furthest(rows: Iterable[Sequence[Any]]) -> Progress | None:

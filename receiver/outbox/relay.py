@@ -6,6 +6,7 @@ import asyncio
 import random
 import time
 from collections import Counter
+from contextlib import suppress
 from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -21,10 +22,11 @@ from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.inbox.access import again, if_migrated
-from receiver.outbox import claims
+from receiver.outbox import changed, claims
 from receiver.outbox.activity import Activity
 from receiver.outbox.keys import DIGEST_LABEL, is_derived
 from receiver.outbox.outcome import AMBIGUOUS, DAMAGED, FORGOTTEN, HELD, State, outcome_of
+from receiver.outbox.replayed import DJANGO_TASK
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
 
@@ -77,6 +79,8 @@ class Relay:
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Claimed rows then wait until their claim has ended."""
+        with suppress(NotCommitted):  # the receiver reports an outage of its database itself
+            changed.warn(await self._outbox.changed_keys())  # a replay has found them, and nobody has dismissed them
         with self.activity.listening():
             try:
                 while True:
@@ -161,7 +165,7 @@ class Relay:
         outcomes = await self._submit(rows, ambiguous)
         self._pace(outcomes)
         self._count(outcomes)
-        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes)
+        settle = partial(claims.settle, queue_id=queue_id, outcomes=outcomes, own=self._queue_id)
         try:
             await again(partial(self._lanes.run, settle, budget_s=CALL_S), 2, pause_s=0.1, idempotent=True)
         except (NotCommitted, CommitUnconfirmed) as error:
@@ -188,6 +192,8 @@ class Relay:
         for row, result in zip(tasks, results, strict=True):
             digest = (tasks[row][1].labels or {}).get(DIGEST_LABEL)
             outcomes[row] = outcome_of(result, alone=len(tasks) == 1, derived=is_derived(row.key), digest=digest)
+            if digest is None and tasks[row][1].handler == DJANGO_TASK:  # Orbit has also compared the payload's times
+                outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
 
     def _pace(self, outcomes: dict[Claimed, SendResult]) -> None:
@@ -206,13 +212,7 @@ class Relay:
         self.submitted += counts[State.SUBMITTED]
         if counts[State.SUBMITTED]:
             _log.info("tasks submitted", count=counts[State.SUBMITTED])
-        if others := [row.key for row, outcome in outcomes.items() if outcome.other_payload]:
-            _log.warning(
-                "replayed tasks had other payloads",
-                keys=" ".join(others),
-                effect="they do not run again, and their results are for the first payloads",
-                todo="if these have AUTO_INCREMENT numbers, check to which rows the results belong",
-            )
+        changed.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
         for row, outcome in outcomes.items() if counts[State.REFUSED] else ():
             if outcome.state is State.REFUSED:
                 _log.error("task refused", key=row.key, reason=outcome.reason, todo="run: receiver outbox list")

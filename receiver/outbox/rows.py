@@ -11,7 +11,9 @@ from orbit.mysql.transaction import Transaction
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.event_sql import NOW
 from receiver.inbox.statements import SELECT_SCOPES
+from receiver.outbox import changed
 from receiver.outbox.outcome import State
+from receiver.outbox.replayed import is_held, is_unchecked
 from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.setup.binding import DATABASE_ID
 
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
 CALL_S: Final = 10.0
 MOST: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
+NAMED: Final = 20
+"""A problem names at most this many tasks."""
 
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _ENTRY: Final = ", ".join(
@@ -62,6 +66,12 @@ PAGE: Final = sql(
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
 )
 KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
+NAMES: Final = sql(
+    "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
+    " CAST(IF(JSON_VALID(request), request->>'$.labels.task', NULL) AS BINARY)"
+    f" FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}"
+)
+"""Celery and `django.tasks` have handlers that serve many tasks. The label `task` then says which it is."""
 RETRY: Final = sql(
     f"UPDATE IGNORE {_CHANGE}, created_at = IF(state = 'refused', due_at, created_at), state = 'waiting',"
     f" reason = NULL, chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
@@ -101,11 +111,21 @@ def _entry(key: str, state: str, handler: str, created_at: datetime | str, *rest
     return Entry(key, state, handler, valid_time(created_at), *rest)
 
 
+class Listed(NamedTuple):
+    """The keys of some tasks, and a description of the first few."""
+
+    keys: tuple[str, ...] = ()
+    named: tuple[str, ...] = ()
+
+
 class Summary(NamedTuple):
     """The numbers of waiting and refused rows of the outbox.
 
     `behind_s` is the age of the oldest waiting row, and `reason` why one of the waiting rows was not submitted.
     `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
+
+    Of the refused rows, a replay has left those in `held` to a person, and has yet to compare `unchecked` ones with
+    Orbit. `changed` are this queue's tasks that had other arguments in a replay.
     """
 
     waiting: int = 0
@@ -113,6 +133,9 @@ class Summary(NamedTuple):
     behind_s: float = 0.0
     reason: str | None = None
     unserved: tuple[str, ...] = ()
+    held: Listed = Listed()
+    unchecked: int = 0
+    changed: Listed = Listed()
 
 
 class Outbox:
@@ -126,6 +149,7 @@ class Outbox:
     def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_S) -> None:
         self._lane = lane
         self._queue_id = queue_id
+        self._budget_s = budget_s
         self._rows = Rows(lane, {}, budget_s)
 
     async def readable(self) -> bool:
@@ -143,23 +167,46 @@ class Outbox:
 
     async def summary(self) -> Summary | None:
         """Return what is not submitted, or None if nobody uses the outbox."""
-        if not (groups := await self._groups()):
+        groups, other_arguments = await self._groups(), await self.changed_keys()
+        if not groups and not other_arguments:
             return None
+        refused: list[Entry] = []
         found, served = Summary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
         for state, queue_id in groups:
-            if state not in {State.WAITING, State.REFUSED}:
+            if state == State.REFUSED:
+                refused += await self._page(state, queue_id)
+            if state != State.WAITING:
                 continue
             ((count, oldest, reason),) = await self._fetch(COUNT, state=state, queue_id=queue_id)
-            if state == State.REFUSED:
-                found = found._replace(refused=found.refused + min(count, MOST))
-            elif count:
+            if count:
                 found = found._replace(
                     waiting=found.waiting + min(count, MOST),
                     behind_s=max(found.behind_s, (await self.now() - valid_time(oldest)).total_seconds()),
                     reason=found.reason or reason,
                     unserved=found.unserved + (() if queue_id in served else (queue_id,)),
                 )
-        return found
+        return found._replace(
+            refused=len(refused),
+            held=await self._listed([one.key for one in refused if is_held(one.reason)]),
+            unchecked=sum(is_unchecked(one.reason) for one in refused),
+            changed=await self._listed(other_arguments),
+        )
+
+    async def dismiss_changed(self) -> list[str]:
+        """Stop reporting the tasks that had other arguments in a replay. Return their keys."""
+        if keys := await self.changed_keys():
+            await self._lane.run(partial(changed.forget, queue_id=self._queue_id, keys=keys), budget_s=CALL_S)
+        return keys
+
+    async def changed_keys(self) -> list[str]:
+        """Return the keys of this queue's tasks that had other arguments in a replay, and are not dismissed."""
+        reading = self._lane.read(partial(changed.read, queue_id=self._queue_id), budget_s=self._budget_s)
+        return await if_migrated(reading) or []
+
+    async def _listed(self, keys: Sequence[str]) -> Listed:
+        rows = await if_migrated(self._fetch(NAMES, keys=list(keys[:NAMED]))) or ()
+        names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
+        return Listed(tuple(keys), tuple(names.get(key, key) for key in keys[:NAMED]))
 
     async def keyed(self, *keys: str) -> list[Entry]:
         """Return the rows with these keys."""
@@ -173,12 +220,19 @@ class Outbox:
     async def pages(self, *states: State, before: datetime | None = None) -> AsyncIterator[list[Entry]]:
         """Return the rows in these states, queue by queue, in the order of `due_at`, and only those `before` a time."""
         for state, queue_id in await self._groups():
-            place: dict[str, Any] = {"at": None, "after": "", "before": before or datetime.max}  # noqa: DTZ901
-            while state in states and (rows := await self._fetch(PAGE, state=state, queue_id=queue_id, **place)):
-                yield (page := [_entry(*row) for row in rows])
+            after = None
+            while state in states and (page := await self._page(state, queue_id, after, before)):
+                yield page
                 if len(page) < MOST:
                     break
-                place |= {"at": page[-1].due_at, "after": page[-1].key}
+                after = page[-1].due_at, page[-1].key
+
+    async def _page(
+        self, state: str, queue_id: str, after: tuple[datetime, str] | None = None, before: datetime | None = None
+    ) -> list[Entry]:
+        at, key = after or (None, "")
+        place: dict[str, Any] = {"at": at, "after": key, "before": before or datetime.max}  # noqa: DTZ901
+        return [_entry(*row) for row in await self._fetch(PAGE, state=state, queue_id=queue_id, **place)]
 
     async def retry(self, entries: Sequence[Entry], *, to_this_queue: bool = False) -> int:
         """Make rows due. Return their number."""

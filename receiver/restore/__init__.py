@@ -8,6 +8,7 @@ watch       repeats these checks while a receiver runs
 recovery    what that receiver does before a check, and after a loss
 replay      reads events from Orbit, and stores those that are missing
 handler     calls the handler for a replay
+derived     compares the tasks that the handler has derived in a replay with those in Orbit
 excused     which events need not be stored
 deliveries  reads deliveries and their events from Orbit
 """

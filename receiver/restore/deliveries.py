@@ -40,13 +40,18 @@ async def tried_deliveries(client: OrbitClient, subscription_id: str) -> list[De
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
     """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
-    ask, ids = partial(client.list_deliveries, subscription_id, state=DeliveryState.DISCARDED, limit=IDS), list(among)
+    return await in_state(client, subscription_id, DeliveryState.DISCARDED, among)
+
+
+async def in_state(client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]) -> set[str]:
+    """Return those of the deliveries that are in this state. Raises OrbitError. Safe to cancel."""
+    ask, ids = partial(client.list_deliveries, subscription_id, state=state, limit=IDS), list(among)
     try:
         found = [one for at in range(0, len(ids), IDS) for one in (await ask(ids=ids[at : at + IDS])).deliveries]
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
             raise
-        found = await deliveries_in(client, subscription_id, DeliveryState.DISCARDED)
+        found = await deliveries_in(client, subscription_id, state)
     return {one.delivery_id for one in found}.intersection(among)
 
 

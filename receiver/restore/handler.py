@@ -1,4 +1,4 @@
-"""The handler as a replay calls it: in the order in which the results were made."""
+"""The handler as a replay calls it: in the order in which the results were made, and knowing which it has had."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from receiver.handler.call import Handler
+from receiver.handler.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
+    from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from receiver.handler.mistakes import Mistakes
-    from receiver.handler.transaction import OnResult
+    from receiver.handler.transaction import CallScope, OnResult
 
 
 class ReplayHandler(Handler):
@@ -21,9 +23,11 @@ class ReplayHandler(Handler):
     def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
         super().__init__(handler, mistakes, reader)
         self._places: dict[str, int] = {}
+        self._acknowledged: Collection[str] = ()
 
-    def expect(self, events: Sequence[Event]) -> None:
-        """Take the next events, in the order of their calls."""
+    def expect(self, events: Sequence[Event], acknowledged: Collection[str]) -> None:
+        """Take the next events, in the order of their calls, and the ids of those that were acknowledged."""
+        self._acknowledged = acknowledged
         self._places = {event.event_id: place for place, event in enumerate(events)}
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
@@ -35,3 +39,13 @@ class ReplayHandler(Handler):
         for _, run in groupby(sorted(events, key=lambda one: self._places[one.event_id]), self.function_for):
             calls += super().split(list(run))
         return calls
+
+    async def invoke(
+        self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
+    ) -> None:
+        """Call the function. If it has had this result before, the tasks that it derives are set aside."""
+        token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
+        try:
+            await super().invoke(transaction, events, waiting, undoable=undoable)
+        finally:
+            REPLAYED_TASK.reset(token)

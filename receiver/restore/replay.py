@@ -29,7 +29,7 @@ from orbit.protocol.http.replay import READ_MAX, ReplaySource
 from orbit.protocol.json.values import parse_time
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
-from orbit.sdk import HTTPError
+from orbit.sdk import DeliveryState, HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
@@ -38,6 +38,8 @@ from receiver.inbox.state import usable
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import Refusal
 from receiver.quarantine.rows import Quarantine, QuarantineFull
+from receiver.restore.deliveries import in_state
+from receiver.restore.derived import compare_derived
 from receiver.restore.excused import read_excuses
 from receiver.restore.handler import ReplayHandler
 from receiver.setup.binding import unless_older
@@ -70,7 +72,8 @@ class Selection(NamedTuple):
 class Replayed:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
-    Orbit's retention has removed tasks that finished up to `removed_until`.
+    Orbit's retention has removed tasks that finished up to `removed_until`. Of the tasks that the handler has derived
+    again, `held_tasks` wait for a person, and `changed_tasks` had other arguments than those in Orbit.
     """
 
     listed: int = 0
@@ -83,6 +86,8 @@ class Replayed:
     refused: int = 0
     gone: int = 0
     removed_until: datetime | None = None
+    held_tasks: int = 0
+    changed_tasks: int = 0
 
 
 class ReplayRefused(Exception):
@@ -180,7 +185,7 @@ class Replay:
 
         async def store() -> None:
             while (batch := await ahead.get()) is not None:
-                await self._store_batch(batch)
+                await self._store_batch(batch, selection.source)
                 progress(len(batch))
 
         try:
@@ -189,6 +194,12 @@ class Replay:
                 group.create_task(store())
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
+        if not dry_run:
+            held, changed = await compare_derived(self._client, self._aside)
+            self.counts.held_tasks += held
+            self.counts.changed_tasks += changed
+            if held:
+                _log.error("replayed tasks wait for a person", count=held, command="receiver status")
 
     async def note_earlier(self, selection: Selection) -> bool:
         """Tell Orbit which events from before the subscription are stored, so that a restore cannot hide their loss.
@@ -229,7 +240,7 @@ class Replay:
         self._read_size = min(READ_MAX, 2 * fitted if fitted < len(ids) else max(self._read_size, 2 * fitted))
         return answer.texts
 
-    async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]]) -> None:
+    async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]], source: ReplaySource) -> None:
         events = []
         for entry, text in batch:
             if text is None:
@@ -243,11 +254,20 @@ class Replay:
             sets = [[one for one in wave if one is not None] for wave in zip_longest(*_chains(events))]
         else:
             sets = [_by_version(events)]
-            self._handler.expect([event for _, event in sets[0]])
+            acknowledged = await self._acknowledged([entry for entry, _ in events], source)
+            self._handler.expect([event for _, event in sets[0]], acknowledged)
         for one_set in sets:
             left = one_set
             while left:
                 left = await self._store_set(left)
+
+    async def _acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
+        """Return the ids of those events that were acknowledged."""
+        if source is ReplaySource.ACKNOWLEDGED:
+            return {one.event_id for one in entries}
+        events = {one.delivery_id: one.event_id for one in entries if one.delivery_id is not UNSET}
+        ask = partial(in_state, self._client, self._subscription_id, DeliveryState.ACKED, events)
+        return {events[one] for one in await patiently(ask, PATIENCE_S)}
 
     async def _store_set(self, events: list[tuple[ReplayEntry, Event]]) -> list[tuple[ReplayEntry, Event]]:
         """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""

@@ -143,6 +143,12 @@ FAILURES: Final = (
         "Tasks in the outbox wait for a person: 2.",
     ),
     Failure(
+        "ReceiverOutboxRefused",
+        {'receiver_outbox_tasks{state="refused"}': "0x90", "receiver_outbox_changed_tasks": "0x30 3x60"},
+        31,
+        "Tasks in the outbox wait for a person: 3.",
+    ),
+    Failure(
         "ReceiverQuarantineOpen",
         {"receiver_quarantined_events": "0x30 3x60"},
         61,

@@ -2,9 +2,12 @@
 
 from celery import Celery
 
+from receiver.handler.current import CURRENT
+
 TABLES = (
-    "CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(16) UNIQUE, state VARCHAR(16),"
-    " paid INT NOT NULL DEFAULT 0, bonuses INT NOT NULL DEFAULT 0)"
+    """CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(16) UNIQUE, state VARCHAR(16),
+    paid INT NOT NULL DEFAULT 0, bonuses INT NOT NULL DEFAULT 0)""",
+    "CREATE TABLE halves (task_id VARCHAR(32) PRIMARY KEY, name VARCHAR(16), paid INT)",
 )
 
 app = Celery("orders", set_as_current=False)
@@ -32,7 +35,10 @@ def ship(name, tx=None):
 def pay_half(name, tx=None):
     """Whichever half completes the order sends its bonus."""
     tx.execute("UPDATE orders SET paid = paid + 50 WHERE name = :name", {"name": name})
-    if tx.fetch("SELECT paid FROM orders WHERE name = :name", {"name": name}) == [(100,)]:
+    ((paid,),) = tx.fetch("SELECT paid FROM orders WHERE name = :name", {"name": name})
+    half = {"task_id": CURRENT.get().event.task_id, "name": name, "paid": paid}
+    tx.execute("INSERT INTO halves VALUES (:task_id, :name, :paid)", half)
+    if paid == 100:
         bonus.delay(name)
 
 

@@ -43,6 +43,19 @@ class Orders:
         )
         await eventually(lambda: self.in_orbit(unacknowledged), lambda rows: not rows)
 
+    async def list_in_order(self, first, second):
+        """Let the deliveries of these tasks change places, so that a replay has them in this order."""
+        query = "SELECT delivery_no FROM deliveries JOIN events USING (event_id) WHERE task_id = %s"
+        numbers = [
+            (await named_rows(self._platform, query, one["task_id"]))[0]["delivery_no"] for one in (first, second)
+        ]
+        if numbers != sorted(numbers):
+            spare = 10**12
+            for old, new in ((numbers[0], spare), (numbers[1], numbers[0]), (spare, numbers[1])):
+                await named_rows(
+                    self._platform, "UPDATE deliveries SET delivery_no = %s WHERE delivery_no = %s", new, old
+                )
+
     async def lose(self, *tables):
         for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", *tables):
             await self.sql(f"DELETE FROM {table}")
@@ -50,7 +63,8 @@ class Orders:
 
 @pytest.fixture
 async def shop(tmp_path, node, credentials, receiver, platform_dsn, monkeypatch):
-    await receiver.sql(orders.TABLES)
+    for table in orders.TABLES:
+        await receiver.sql(table)
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", receiver.dsns.run.render())
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
     variables["RECEIVER_HANDLER"] = f"{orders.__name__}:app"
@@ -71,3 +85,47 @@ async def test_chains_are_replayed_step_by_step(shop):
     replay, status = await ran("replay --missing", "status", variables=shop.variables)
     assert await shop.column("state") == shipped
     assert (replay.code, status.code) == (0, 0), (replay, status)
+
+
+async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_person(shop):
+    names = [f"order-{number}" for number in range(10)]
+    for name in names:
+        await shop.sql("INSERT INTO orders (name) VALUES (%s)", name)
+        for _ in range(2):
+            await to_thread(orders.pay_half.delay, name)
+    async with shop.working():
+        await shop.until_idle()
+    once = dict.fromkeys(names, 1)
+    assert await shop.column("bonuses") == once
+    # Let Orbit list the halves of eight orders against the order of their commits, as it can if they ran at once.
+    for name in names:
+        first, second = await shop.sql("SELECT task_id FROM halves WHERE name = %s ORDER BY paid", name)
+        await shop.list_in_order(*((second, first) if name in names[:8] else (first, second)))
+
+    await shop.lose("halves")
+    await shop.sql("UPDATE orders SET paid = 0, bonuses = 0")
+    (replay,) = await ran("replay --missing", variables=shop.variables)
+    async with shop.working():
+        await shop.until_idle()
+    assert (replay.code, await shop.column("bonuses")) == (0, once)
+    held = await shop.sql("SELECT operation_key, handler FROM receiver_outbox WHERE state = 'refused'")
+    assert [row["handler"] for row in held] == ["orders.bonus"] * 8
+    before, _, after = await ran("status", "outbox discard --all", "status", variables=shop.variables)
+    assert (before.code, after.code) == (1, 0)
+    assert all(row["operation_key"] in str(before.said) for row in held)
+
+
+async def test_status_names_the_steps_that_have_passed_on_another_number(shop):
+    for number in range(20):
+        await to_thread(chain(orders.create_numbered.s(f"order-{number}"), orders.pay_numbered.s(100 + number)).delay)
+    async with shop.working():
+        await shop.until_idle()
+
+    await shop.lose("orders")  # the next numbers are other ones
+    replay, before, found, _, after = await ran(
+        "replay --missing", "status", "status --json", "dismiss", "status", variables=shop.variables
+    )
+    assert (replay.code, before.code, after.code) == (0, 1, 0)
+    keys = found.objects[0]["outbox_changed_keys"]
+    assert len(keys) == 20
+    assert all(f"{key} (celery.announce for orders.create_numbered)" in str(before.said) for key in keys)

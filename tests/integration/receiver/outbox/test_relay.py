@@ -368,7 +368,7 @@ async def test_an_outcome_does_not_count_for_the_task_that_has_taken_a_discarded
     assert await people.discard(await people.keyed("replaced", "too_late")) == 2
     await application.commit("replaced", payload=1)
     outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
-    await lane.run(lambda tx: claims.settle(tx, "", outcomes), budget_s=30)
+    await lane.run(lambda tx: claims.settle(tx, "", outcomes, own="0" * 32), budget_s=30)
     states = {key: row["state"] for key, row in (await application.rows()).items()}
     assert states == {"replaced": "waiting", "too_late": "submitted"}
 
@@ -432,7 +432,8 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
     async def round_of_the_relay(transaction):
         first, _ = await claims.due_queues(transaction, application.queue_id)
         claimed = await claims.claim(transaction, first, 10, own=application.queue_id, choose=True)
-        await claims.settle(transaction, "", dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32)))
+        outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
+        await claims.settle(transaction, "", outcomes, own="0" * 32)
 
     async def three_pages():
         pages = people.pages(State.SUBMITTED)

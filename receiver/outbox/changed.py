@@ -1,0 +1,58 @@
+"""The keys of tasks to which a replay has given other arguments than Orbit has, until a person dismisses them.
+
+Such a task does not run again, and its result is for the first arguments. The keys are in one note of `receiver_state`
+for each queue. The calls run in the caller's transaction, so a key commits together with its row's new state.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.logs import get_logger
+from receiver.inbox import state
+from receiver.setup.names import OWNER
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.transaction import Transaction
+
+MOST: Final = 1000
+"""The note holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
+
+_NAME: Final = "changed_tasks"
+
+_log: Final = get_logger(__name__)
+
+
+def warn(keys: Sequence[str]) -> None:
+    """Log these keys, if there are any."""
+    if keys:
+        _log.warning(
+            "replayed tasks had other payloads",
+            keys=" ".join(keys),
+            effect="they do not run again, and their results are for the first payloads",
+            todo="run: receiver status",
+        )
+
+
+async def note(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
+    """Add keys. Without the table, only the log has them, and the receiver's start has warned of that."""
+    if keys and await state.obstacle(transaction) is None:
+        before = (await state.setdefault(transaction, _scope(queue_id), _NAME, "")).split()
+        await state.write(transaction, _scope(queue_id), _NAME, " ".join([*dict.fromkeys([*before, *keys])][:MOST]))
+
+
+async def read(transaction: Transaction, queue_id: str, *, lock: bool = False) -> list[str]:
+    """Return the keys, the oldest first."""
+    return (await state.read(transaction, _scope(queue_id), _NAME, lock=lock) or "").split()
+
+
+async def forget(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
+    """Remove these keys, and keep those that were added meanwhile."""
+    left = [key for key in await read(transaction, queue_id, lock=True) if key not in keys]
+    await state.write(transaction, _scope(queue_id), _NAME, " ".join(left))
+
+
+def _scope(queue_id: str) -> dict[str, str]:
+    return {"consumer_name": OWNER, "queue_id": queue_id}  # all receivers of a queue share the outbox

@@ -1,0 +1,116 @@
+"""Compare the tasks that a replay has derived with those in Orbit. `receiver.outbox.replayed` says why.
+
+A row whose key Orbit has becomes `submitted`, and nothing is sent. Any other waits for a person.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.errors import ErrorCode, InvalidJSON
+from orbit.sdk import HTTPError
+from orbit.sdk.http.waiting import patiently
+from receiver.inbox.access import Rows, sql
+from receiver.inbox.state import CALL_S
+from receiver.outbox import changed, claims
+from receiver.outbox.outcome import State
+from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked, same_arguments
+from receiver.outbox.request import NO_QUEUE, task_in
+from receiver.outbox.rows import Outbox
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient, Task
+
+AT_ONCE: Final = 50
+"""So many tasks are compared at a time. Each has its two payloads in memory."""
+PATIENCE_S: Final = 30.0
+
+_UPDATE: Final = "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET"
+_THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
+_CHOOSE: Final = sql(f"{_UPDATE} chosen_queue_id = $own {_THESE} AND queue_id = ''")
+_HOLD: Final = sql(f"{_UPDATE} reason = REPLACE(reason, $unchecked, $why) {_THESE} AND state = 'refused'")
+
+
+class Compared(NamedTuple):
+    """How many tasks now wait for a person, and how many had other arguments than those in Orbit."""
+
+    held: int = 0
+    changed: int = 0
+
+
+async def compare_derived(client: OrbitClient, lanes: LanePool) -> Compared:
+    """Decide about the rows that replays have written for the client's queue, also those of an interrupted one.
+
+    Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    """
+    own = client.credentials.queue_id
+    held = others = 0
+    async for page in Outbox(lanes, own).pages(State.REFUSED):
+        # Only the credential of another queue can ask for that queue's tasks.
+        keys = [one.key for one in page if is_unchecked(one.reason) and one.queue_id in {own, NO_QUEUE}]
+        for start in range(0, len(keys), AT_ONCE):
+            found = await _compare(client, lanes, page[0].queue_id, keys[start : start + AT_ONCE])
+            held, others = held + found.held, others + found.changed
+    return Compared(held, others)
+
+
+async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> Compared:
+    own, why = client.credentials.queue_id, UNKNOWN
+    try:
+        known = await _in_orbit(client, keys)
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        known, why = {}, NOT_ASKED
+    unknown = [key for key in keys if key not in known]
+    requests = await Rows(lanes, {}, CALL_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
+    others = [key for key, request in requests if _differs(request, known[key])]
+
+    async def record(transaction: Transaction) -> None:
+        if unknown:
+            await transaction.execute(
+                _HOLD, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": why}
+            )
+        if known:
+            these = {"queue_id": queue_id, "keys": list(known)}
+            await transaction.execute(_CHOOSE, {**these, "own": own})
+            await transaction.execute(
+                claims.MARK_SUBMITTED, {**these, "task_ids": [one.task_id for one in known.values()]}
+            )
+        await changed.note(transaction, own, others)
+
+    await lanes.run_again(record, budget_s=CALL_S)
+    changed.warn(others)
+    return Compared(len(unknown), len(others))
+
+
+async def _in_orbit(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
+    """Return the tasks that Orbit has, by their keys."""
+    found: dict[str, Task] = {}
+
+    async def find(key: str) -> None:
+        for first in (await patiently(partial(client.find_tasks, key, limit=1), PATIENCE_S)).tasks:
+            found[key] = await patiently(partial(client.get_task, first.task_id), PATIENCE_S)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for key in keys:
+                group.create_task(find(key))
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return {key: found[key] for key in keys if key in found}
+
+
+def _differs(request: bytes, first: Task) -> bool:
+    try:
+        return not same_arguments(task_in(request, first.queue_id), first)
+    except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
+        return True
