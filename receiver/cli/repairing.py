@@ -31,7 +31,7 @@ def bind() -> None:
 
 @click.command(cls=LazyCommand, work="receiver.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
 def dismiss() -> None:
-    """Stop reporting the handler's past mistakes, lost results and changed tasks.
+    """Stop reporting past mistakes, losses and changed tasks.
 
     Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
     results that Orbit no longer has, and tasks that had other arguments in a replay, because your rows may be doubled,
