@@ -1,7 +1,7 @@
 """Which submissions of an app are the same task: in the outbox, in Orbit, and in a replay."""
 
 import asyncio
-from itertools import count
+from uuid import uuid4
 
 import pytest
 from sqlalchemy.exc import IntegrityError
@@ -13,7 +13,6 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import subscribe
 
-NUMBERS = count()
 app = App()
 order = app.task("order")(lambda payload: payload)
 mail = app.task("mail")(lambda payload: payload)
@@ -22,7 +21,7 @@ mail = app.task("mail")(lambda payload: payload)
 @order.on_success
 def ordered(tx, event):
     for _ in range(2):
-        tx.execute(mail.statement(next(NUMBERS)))  # differs in each call, like the id of a new row
+        tx.execute(mail.statement(uuid4().hex))  # differs in each call, like the id of a new row
 
 
 def defined(name="charge", **options):
@@ -140,7 +139,7 @@ async def test_orbit_takes_a_key_with_other_options_for_its_task_but_not_with_an
     assert await application.tasks() == sorted(known)
 
 
-async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop, api, caplog):
+async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, shop, api):
     application.variables["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api, event_types=["task.succeeded"])
 
     async def chained():
@@ -167,8 +166,8 @@ async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, sho
     async with application.receiver(app):
         after = await chained()
     assert after == before
-    warned = " ".join(one.getMessage() for one in caplog.records if one.levelname == "WARNING")
-    assert all(key in warned for key in after), "each had another payload"
+    (status,) = await ran("status --json", variables=variables)
+    assert sorted(status.objects[0]["outbox_changed_keys"]) == sorted(after), "each had another payload"
     assert len(await application.tasks()) == 15
 
 
