@@ -8,7 +8,7 @@ management/   `manage.py receiver`
 project       the project's App, `app`
 discovery     finds each tasks.py
 outbox        submits a task inside `atomic`
-sending       writes a task of Celery, with or without `atomic`
+sending       writes a task of Celery or of `django.tasks`, with or without `atomic`
 tasks         names the backend for `django.tasks`, and can be imported with any version of Django
 backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`

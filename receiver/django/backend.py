@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, transaction
 from django.utils import timezone
 
 from orbit import sdk
@@ -22,12 +21,13 @@ from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app.queues import DEFAULT_QUEUE, queue_name_of, version_of
 from receiver.app.retries import TASK_RAISED, classes_of, may_retry
-from receiver.django import task_results
-from receiver.django.installed import APP, alias
+from receiver.django import outbox, sending, task_results
+from receiver.django.installed import APP
 from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
 from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
 from receiver.handler.origin import NotDerivable
+from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
@@ -132,9 +132,13 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if start is not None and timezone.is_naive(start):
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
-        with nullcontext() if connections[alias()].in_atomic_block else transaction.atomic(using=alias()):
-            # With empty QUEUES, Django allows any name, which no worker could know.
-            self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
+        # With empty QUEUES, Django allows any name, which no worker could know.
+        carrier = self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE])
+        if outbox.in_transaction():
+            carrier.submit(call, key=key, **options)
+        else:
+            options = carrier._checked(call, options)  # noqa: SLF001 - hidden from users only
+            sending.commit(by_payload(outbox.row_in_project(HANDLER, call, key, options), key))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 

@@ -54,16 +54,28 @@ def row_in_project(handler: str, payload: object, key: str, options: Options) ->
     return row_of(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
 
 
-def write(row: dict[str, Any], *, alone: bool = False) -> None:
-    """Execute the INSERT of a row, which needs a transaction unless it may commit `alone`. Raises as `submit` does."""
+def in_transaction() -> bool:
+    """Return whether a statement on Django's connection would wait for a COMMIT. This opens no connection."""
     connection = connections[alias()]
-    if connection.vendor != "mysql":
-        raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
-    if not alone and not connection.in_atomic_block and connection.get_autocommit():
+    autocommit = connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit
+    return bool(connection.in_atomic_block or not autocommit)
+
+
+def write(row: dict[str, Any]) -> None:
+    """Execute the INSERT of a row in Django's open transaction. Raises as `submit` does."""
+    connection = connections[alias()]
+    _require_mysql(connection)
+    if not in_transaction():
         raise NoTransaction(
             f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
+    insert(row, connection)
+
+
+def insert(row: dict[str, Any], connection: Any) -> None:
+    """Execute the INSERT of a row on a connection of Django, with or without a transaction."""
+    _require_mysql(connection)
     try:
         with connection.cursor() as cursor:
             cursor.execute(insert_for(row), row)
@@ -72,6 +84,11 @@ def write(row: dict[str, Any], *, alone: bool = False) -> None:
             error.args = (error.args[0], f"{advice} ({error.args[1]})")
         raise
     note_write()
+
+
+def _require_mysql(connection: Any) -> None:
+    if connection.vendor != "mysql":
+        raise ImproperlyConfigured(f"the outbox needs MySQL in DATABASES[{alias()!r}]; {ALIAS_SETTING} chooses another")
 
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:

@@ -1,10 +1,16 @@
-"""Write a task in Django's open transaction, or else commit it at once, for a caller that cannot await."""
+"""Write a task in Django's open transaction, or else commit it at once, for a caller that cannot await.
+
+A task that commits by itself never opens the application's connection. If it is sent while Django loads, a server that
+forks afterwards would give that connection to all its workers, and they would read each other's answers.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 from asgiref.sync import AsyncToSync
@@ -12,52 +18,92 @@ from django.db import InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
 from receiver.django.installed import alias
+from receiver.outbox.idle import insert_alone
 
 _BUSY_S: Final = 10
+_LOST: Final = (InterfaceError, OperationalError)
 
 
 def send(row: dict[str, Any], failure: type[Exception]) -> None:
     """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        pass
-    else:
+    if _on_loop():
         _beside_loop(row, failure)
-        return
-    _write(row, failure)
+    else:
+        _write(row, failure)
+
+
+def send_alone(row: dict[str, Any], failure: type[Exception]) -> None:
+    """Commit a task on a connection of our own, even if the caller has a transaction. Raises as `send` does."""
+    with _unconfirmed_as(failure):
+        if _on_loop():
+            with ThreadPoolExecutor(1) as thread:
+                thread.submit(_commit_on_own_connection, row).result()
+        else:
+            _commit_on_own_connection(row)
+
+
+def commit(row: dict[str, Any]) -> None:
+    """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
+    connection = connections[alias()]
+    if connection.connection is not None:
+        try:
+            outbox.insert(row, connection)
+        except _LOST:
+            # Nobody replaces the connection of a process without requests, such as `celery beat`. The next try has the
+            # same key, so it also settles an INSERT that got no answer.
+            with suppress(*_LOST):
+                connection.close()
+        else:
+            return
+    _commit_on_own_connection(row)
 
 
 def _write(row: dict[str, Any], failure: type[Exception]) -> None:
-    connection = connections[alias()]
-    if connection.in_atomic_block or (connection.connection is not None and not connection.autocommit):
+    if outbox.in_transaction():
         outbox.write(row)
-        return
-    # Nobody replaces the connection of a process without requests, such as `celery beat`. The second try has the same
-    # key, so it also settles an INSERT that got no answer.
-    for last in (False, True):
-        try:
-            outbox.write(row, alone=True)
-        except (InterfaceError, OperationalError) as error:
-            with suppress(InterfaceError, OperationalError):
-                connection.close()
-            if last:
-                raise failure(f"the outbox has not confirmed the task: {error}") from error
-        else:
-            return
+    else:
+        with _unconfirmed_as(failure):
+            commit(row)
 
 
 def _beside_loop(row: dict[str, Any], failure: type[Exception]) -> None:
-    """Django refuses SQL in the loop's thread. Only a thread that waits in `async_to_sync` can have a transaction."""
+    """Only a thread that waits in `async_to_sync` can have a transaction."""
     job = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
         job = AsyncToSync.executors.current.submit(_write, row, failure)
-    if job is not None:
-        if not wait([job], _BUSY_S).done and job.cancel():  # that thread may be waiting for the loop that this blocks
-            raise failure("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
-        job.result()
+    if job is None:
+        send_alone(row, failure)
         return
-    with ThreadPoolExecutor(1) as thread:
-        job = thread.submit(_write, row, failure)
-        thread.submit(connections.close_all)
+    if not wait([job], _BUSY_S).done and job.cancel():  # that thread may be waiting for the loop that this blocks
+        raise failure("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
     job.result()
+
+
+def _on_loop() -> bool:
+    """Return whether this thread runs an event loop. Django refuses SQL there."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _commit_on_own_connection(row: dict[str, Any]) -> None:
+    settings = connections.settings[alias()]
+    database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # Django's tests change the name
+    insert_alone(database, _connect, partial(outbox.insert, row), _LOST)
+
+
+def _connect() -> Any:
+    connection = connections.create_connection(alias())
+    connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
+    connection.inc_thread_sharing()  # one thread after the other borrows it
+    return connection
+
+
+@contextmanager
+def _unconfirmed_as(failure: type[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except _LOST as error:
+        raise failure(f"the outbox has not confirmed the task: {error}") from error

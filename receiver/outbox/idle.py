@@ -1,0 +1,49 @@
+"""Connections of our own, for tasks that commit by themselves. No two processes ever use the same one.
+
+They are kept by process id, because a server such as uWSGI forks without running Python's hooks for that.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from queue import Empty, Full, LifoQueue
+from typing import Any, Final
+
+_IDLE_MOST: Final = 8
+_idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
+"""Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""
+
+
+def insert_alone(
+    database: Hashable,
+    connect: Callable[[], Any],
+    insert: Callable[[Any], object],
+    errors: tuple[type[Exception], ...],
+) -> None:
+    """Call `insert` with an idle connection to `database`, or with a new one. Raises what the two functions raise.
+
+    After one of `errors`, there is a second try with a new connection. It has the same key, so it also settles an
+    INSERT that got no answer.
+    """
+    idle = _idle.setdefault((os.getpid(), database), LifoQueue(_IDLE_MOST))
+    for last in (False, True):
+        connection = None
+        try:
+            with suppress(Empty):
+                connection = None if last else idle.get_nowait()
+            connection = connection or connect()
+            insert(connection)
+            with suppress(Full):
+                idle.put_nowait(connection)
+                connection = None
+        except errors:
+            if last:
+                raise
+        else:
+            return
+        finally:
+            if connection is not None:
+                with suppress(*errors):
+                    connection.close()
