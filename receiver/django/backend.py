@@ -27,7 +27,6 @@ from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
 from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
 from receiver.handler.origin import NotDerivable
-from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
@@ -132,13 +131,12 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if start is not None and timezone.is_naive(start):
             start = timezone.make_aware(start, timezone.get_default_timezone())
         options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
-        # With empty QUEUES, Django allows any name, which no worker could know.
-        carrier = self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE])
-        if outbox.in_transaction():
-            carrier.submit(call, key=key, **options)
-        else:
-            options = carrier._checked(call, options)  # noqa: SLF001 - hidden from users only
-            sending.commit(by_payload(outbox.row_in_project(HANDLER, call, key, options), key))
+        try:
+            # With empty QUEUES, Django allows any name, which no worker could know.
+            self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
+        except outbox.NoTransaction as refused:
+            # Unlike `submit`, `enqueue` needs no transaction.
+            sending.commit(refused.row)
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 

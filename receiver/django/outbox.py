@@ -27,6 +27,9 @@ __all__ = ["submit"]
 class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
     """A task was not written, because it would not have been committed together with any rows."""
 
+    row: dict[str, Any]
+    """The checked values of the task's INSERT, for a caller that may commit it by itself."""
+
 
 def refuse_statements_in_atomic() -> None:
     """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
@@ -66,10 +69,12 @@ def write(row: dict[str, Any]) -> None:
     connection = connections[alias()]
     _require_mysql(connection)
     if not in_transaction():
-        raise NoTransaction(
+        refused = NoTransaction(
             f"submit needs a transaction: call it in the same atomic(using={alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
+        refused.row = row
+        raise refused
     insert(row, connection)
 
 
