@@ -6,6 +6,7 @@ Only `apt-get` and `systemctl` are replaced. Paths lead into the folder, and add
 import os
 import re
 import shlex
+import shutil
 import socket
 import subprocess
 import sys
@@ -62,8 +63,12 @@ class Host:
             subprocess.run(["cp", "-R", ROOT / name, self.checkout], check=True)
         for file in (ROOT / "deploy").iterdir():
             (self.checkout / "deploy" / file.name).write_text(self._local(file.read_text()))
-        client = [*_program("mysql-client-core", "usr/bin/mysql"), "--no-defaults", "--no-login-paths"]
-        client += ["--host=127.0.0.1", f"--port={mysql_port}", f"--user={admin.user}"]
+        login = f"--host=127.0.0.1 --port={mysql_port} --user={admin.user}"
+        client, dump = (
+            f"{shlex.join(_program('mysql-client-core', f'usr/bin/{name}'))} --no-defaults --no-login-paths {login}"
+            for name in ("mysql", "mysqldump")
+        )
+        password = f"MYSQL_PWD={shlex.quote(admin.password)}"
         # An administrator may use one shell for all steps, so a step gets the umask that the last one has left.
         (root / "umask").write_text("022")
         self._prelude = f"""
@@ -72,7 +77,9 @@ class Host:
             apt-get() {{ :; }}
             systemctl() {{ echo "$*" >> {root}/systemctl; }}
             python3() {{ {shlex.quote(sys.executable)} "$@"; }}
-            mysql() {{ MYSQL_PWD={shlex.quote(admin.password)} {shlex.join(client)} "$@"; }}
+            mysql() {{ {password} {client} "$@"; }}
+            mysqldump() {{ {password} {dump} "$@"; }}
+            mariadb_dump() {{ {password} mariadb-dump --no-defaults {login} "$@"; }}
         """
 
     def _local(self, text: str) -> str:
@@ -101,12 +108,13 @@ class Host:
         assert done.returncode == 0, f"{commands}\n{done.stdout}\n{done.stderr}"
         for line in asked.read_text().splitlines():
             match line.split():
-                case ["enable", "--now", *names]:
+                case ["enable", "--now", *names] | ["start", *names]:
                     for name in names:
                         self._start_unit(name)
-                case ["disable", "--now", name]:
-                    self._units[name].terminate()
-                    assert self._units[name].wait(90) == 0
+                case ["disable", "--now", *names] | ["stop", *names]:
+                    for name in names:
+                        self._units[name].terminate()
+                        assert self._units[name].wait(90) == 0
                 case ["reload", "nginx"]:
                     self._start_nginx()
                 case _:
@@ -121,6 +129,7 @@ class Host:
     def _start_unit(self, name: str) -> None:
         """Start a unit's command with only the variables and credentials that the unit gives it."""
         credentials = self.root / "credentials" / name
+        shutil.rmtree(credentials, ignore_errors=True)
         credentials.mkdir(parents=True)
         unit = (self.root / f"etc/systemd/system/{name}.service").read_text().replace("%d", str(credentials))
         settings = re.findall(r"^(\w+)=(.*)$", unit, re.MULTILINE)
