@@ -51,31 +51,41 @@ _new: Final = _insert.inserted
 # ON DUPLICATE KEY UPDATE uses any unique key, not only the primary key. If somebody has added another unique key, it
 # could update the view of another task.
 _same_view: Final = and_(*(_new[name] == _views[name] for name in _VIEW_KEY))
-_higher_version: Final = case(
-    (and_(_new.task_version > _views.task_version, _same_view), _new.task_version),
-    # This causes an error on purpose: a negative result from an unsigned column is out of range, in every SQL mode that
-    # a lane can have. It must use a value of the row. Otherwise, the optimizer would also calculate it for new views.
-    else_=literal_column("-1") - _views.task_version,
-)
+_newer: Final = and_(_new.task_version > _views.task_version, _same_view)
 
-ADVANCE_VIEW: Final = compile_statement(
-    # MySQL assigns from left to right. The version comes first, so that a refused event fails before other assignments.
-    _insert.on_duplicate_key_update(
-        [
-            ("task_version", _higher_version),
-            ("last_event_id", _new.last_event_id),
-            ("state", _new.state),
-            ("result", _new.result),
-            ("applied_events", _views.applied_events + literal_column("1")),
-            ("updated_at", _NOW),
-        ]
+
+def _advance(allowed: ColumnElement[bool]) -> Statement:
+    version = case(
+        (allowed, _new.task_version),
+        # This causes an error on purpose: a negative result from an unsigned column is out of range, in every SQL mode
+        # that a lane can have. It must use a value of the row. Otherwise, the optimizer would also calculate it for new
+        # views.
+        else_=literal_column("-1") - _views.task_version,
     )
-)
+    # MySQL assigns from left to right. The version comes first, so that a refused event fails before other assignments.
+    return compile_statement(
+        _insert.on_duplicate_key_update(
+            [
+                ("task_version", version),
+                ("last_event_id", _new.last_event_id),
+                ("state", _new.state),
+                ("result", _new.result),
+                ("applied_events", _views.applied_events + literal_column("1")),
+                ("updated_at", _NOW),
+            ]
+        )
+    )
+
+
+ADVANCE_VIEW: Final = _advance(_newer)
 """Create or update the view. If it succeeds, the view has the event. If it fails with NOT_NEWER, an event was not newer
 than its task's view, which must then be read. This is also true for many rows in one statement."""
 
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
 """ADVANCE_VIEW for many views, in the order of their keys. Either all of them are updated, or none."""
+
+ADVANCE_UNLESS_SUCCEEDED: Final = RepeatedRow(_advance(and_(_newer, _views.state != literal_column("'SUCCEEDED'"))))
+"""ADVANCE_MANY for events that the handler is about to get. It also fails with NOT_NEWER if a view has a success."""
 
 _EVENTS: Final = and_(
     same(receiver_inbox, "consumer_name", "queue_id"),
@@ -123,7 +133,7 @@ SELECT_MANY: Final = compile_statement(
 """Find the recorded ones among many events: event id, digest, applied."""
 
 SELECT_VERSIONS: Final = compile_statement(
-    select(_views.task_id, _views.task_version, _views.last_event_id)
+    select(_views.task_id, _views.task_version, _views.last_event_id, _views.state)
     .where(
         same(receiver_task_views, "consumer_name", "queue_id"),
         _views.task_id.in_(bindparam("task_ids", expanding=True)),
@@ -131,10 +141,10 @@ SELECT_VERSIONS: Final = compile_statement(
     .with_hint(receiver_task_views, "FORCE INDEX (PRIMARY)", "mysql")
     .with_for_update()
 )
-"""Read the version and last event id of views, and lock the rows until the transaction ends."""
+"""Read the version, last event id and state of views, and lock the rows until the transaction ends."""
 
 SELECT_EARLIER_VERSIONS: Final = Statement(
-    "SELECT task_id, task_version, last_event_id FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    "SELECT task_id, task_version, last_event_id, state FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE consumer_name IN (%s) AND queue_id = %s AND task_id IN (%s) ORDER BY task_version LOCK IN SHARE MODE",
     ("names", "queue_id", "task_ids"),
 )

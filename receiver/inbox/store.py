@@ -20,6 +20,7 @@ from receiver.inbox.record import Record, record_of
 from receiver.inbox.schema import SHAPES
 from receiver.inbox.statements import (
     ADVANCE_MANY,
+    ADVANCE_UNLESS_SUCCEEDED,
     INSERT_MANY,
     MARK_STALE,
     NOT_NEWER,
@@ -65,7 +66,8 @@ class Store:
 
     `on_result` is called for each event that updates its task's view, after the update. Its rows are committed or
     rolled back together with the event. It is not called for an event that was applied under one of the
-    `earlier_names`.
+    `earlier_names`. Nor is it called if the view had a success: only an Orbit that was restored to an older state ends
+    such a task again, and the success has already taken effect.
 
     `admit` runs at the end of each transaction. It returns errors for events that must not be stored, by their ids, and
     can refuse the whole transaction with NotCommitted.
@@ -189,50 +191,60 @@ class Store:
     async def write(
         self, records: Sequence[Record], calls: Calls | None, transaction: Transaction, *, compare: bool
     ) -> dict[str, Verdict]:
-        """Run the statements of the transaction. Without `compare`, a stale event makes it fail with NOT_NEWER."""
+        """Run the statements of the transaction.
+
+        Without `compare`, it fails with NOT_NEWER for a stale event, and for one that must be kept from the handler.
+        """
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         inbox = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         await transaction.execute(inbox, duplicate_ok=True)
-        older = await self._not_newer(transaction, records, SELECT_VERSIONS, self.scope) if compare else {}
-        if older:
+        older, succeeded = (
+            await self._compare(transaction, records, SELECT_VERSIONS, self.scope) if compare else ({}, set())
+        )
+        if older or succeeded:
             self._compares = max(self._compares, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((one for one in records if one.event_id not in older), key=attrgetter("task_id"))
         handled: dict[str, Verdict] = {}
         if newer and calls is not None and (names := self._earlier_names()):
             earlier = {"names": names, "queue_id": self.scope["queue_id"]}
-            handled = await self._not_newer(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
+            handled, succeeded_earlier = await self._compare(transaction, newer, SELECT_EARLIER_VERSIONS, earlier)
+            succeeded |= succeeded_earlier
             newer = [one for one in newer if handled.get(one.event_id) is not _STALE]
-        if newer:
-            await transaction.execute(ADVANCE_MANY.of([record.view for record in newer]))
+        if views := [one.view for one in newer if one.task_id not in succeeded]:
+            await transaction.execute((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
+        if views := [one.view for one in newer if one.task_id in succeeded]:
+            await transaction.execute(ADVANCE_MANY.of(views))
         events = [record.event for record in newer if record.event_id not in handled]
         if calls is not None:
+            due = [one for one in events if one.task_id not in succeeded]
             # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
-            if unknown := {one.event_id: error for one in events if (error := refusal(self.on_result, one))}:
+            if unknown := {one.event_id: error for one in due if (error := refusal(self.on_result, one))}:
                 raise _Conflicts(unknown)
-            await calls.handle(transaction, events)
+            await calls.handle(transaction, due)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
         return older | handled | {event.event_id: _FIRST for event in events}
 
-    async def _not_newer(
+    async def _compare(
         self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
-    ) -> dict[str, Verdict]:
-        """Lock the events' views, and return verdicts for the events that are not newer than their view.
+    ) -> tuple[dict[str, Verdict], set[str]]:
+        """Lock the events' views, and compare the events with them.
 
-        Mark stale events in the inbox. Raises _Conflicts for version conflicts.
+        Return verdicts for the events that are not newer than their view, and the ids of the tasks whose view has a
+        success. Mark stale events in the inbox. Raises _Conflicts for version conflicts.
         """
         events = {record.task_id: record.event for record in records}
         rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
         older = {
             event.event_id: _not_newer(event, version, last_event_id)
-            for task_id, version, last_event_id in rows
+            for task_id, version, last_event_id, _ in rows
             if (event := events[task_id]).task_version <= version
         }
         if conflicts := {event_id: one for event_id, one in older.items() if isinstance(one, VersionConflict)}:
             raise _Conflicts(conflicts)
         if stale := [event_id for event_id, verdict in older.items() if verdict is _STALE]:
             await transaction.execute(MARK_STALE, {**self.scope, "event_ids": stale})
-        return older
+        return older, {task_id for task_id, _, _, state in rows if state == "SUCCEEDED"}
 
     async def _explained(self, failure: NotCommitted, deadline: float) -> NotCommitted:
         """Return the error to raise for an unexpected key violation: a configuration error if the tables were changed.

@@ -74,7 +74,7 @@ async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_gr
 async def test_an_older_event_is_not_handled(orders: Bench) -> None:
     task_id = an_id(1, kind="c")
     async with store_with(orders, business.on_result) as store:
-        await store.apply(an_event(1, task_id=task_id, version=5))
+        await store.apply(an_event(1, task_id=task_id, version=5, event_type="task.needs_review"))
         stale = await store.apply(an_event(2, task_id=task_id, version=4))
         await store.apply(an_event(3, task_id=task_id, version=6))
 
