@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -180,13 +181,14 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
             else:
                 yield untested if skipped else Check(State.OK, name)
         unfenced = [(UNFENCED, CREATE)] if await is_paused(lane, scope) is None else []
-        for detail, todo in await lane.read(_warnings, budget_s=CALL_S) + unfenced:
+        has_handler = settings is not None and settings.handler is not None
+        for detail, todo in await lane.read(partial(_warnings, has_handler=has_handler), budget_s=CALL_S) + unfenced:
             yield Check(State.WARNING, "server and tables", detail, todo)
         async for found in _outbox(lane, settings if subscribed else None):
             yield found
         if settings is not None and subscribed:
             yield await _binding(lane, settings)
-        if settings is not None and settings.handler is not None:
+        if has_handler:
             async for found in _handler(lane):
                 yield found
 
@@ -263,7 +265,7 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
     return UNSET if error.errno in {2002, 2003} else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
 
-async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
+async def _warnings(transaction: Transaction, *, has_handler: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
@@ -272,7 +274,10 @@ async def _warnings(transaction: Transaction) -> list[tuple[str, str]]:
     ((database, roles),) = await transaction.fetch(_ROLES)
     using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using}"))
-    if more := advice.too_much([row[0] for row in grants], database):
-        todo = "use an account with SELECT, INSERT and UPDATE alone, so that no mistake can delete data"
+    more = advice.too_much([row[0] for row in grants], database)
+    if has_handler:  # the user's code has the same account, and may delete rows
+        more = [one for one in more if one != "DELETE"]
+    if more:
+        todo = "revoke that unless your own code needs it, so that no mistake can damage the receiver's tables"
         found.append((f"the account may also {', '.join(more)}", todo))
     return found

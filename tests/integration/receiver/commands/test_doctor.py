@@ -92,7 +92,7 @@ async def test_a_refused_credential_needs_a_new_one(variables: dict[str, str]) -
     assert "a new credential" in str(check.advice)
 
 
-async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings(
+async def test_a_paused_subscription_and_an_account_that_may_drop_are_warnings(
     receiver: Bench, variables: dict[str, str], api: Api
 ) -> None:
     run = receiver.dsns.run
@@ -112,10 +112,18 @@ async def test_a_paused_subscription_and_an_account_that_may_delete_are_warnings
     assert warnings == [
         ("COMMIT", ANY),
         ("server and tables", "added index receiver_inbox.by_date"),
-        ("server and tables", "the account may also DELETE, DROP"),
+        ("server and tables", "the account may also DROP"),
         ("your function", f"MySQL cannot roll back changes of {run.database}.old_orders"),
         ("subscription", "The subscription is paused"),
     ]
+
+
+async def test_only_an_account_without_a_handler_is_warned_that_it_may_delete(receiver, variables):
+    run = receiver.dsns.run
+    await receiver.sql(f"GRANT DELETE ON `{run.database}`.* TO %s@'%%'", run.user)
+    warning = ("warning", "server and tables", "the account may also DELETE")
+    assert warning in await found(variables)
+    assert warning not in await found(variables | {"RECEIVER_HANDLER": "tests.support.receiver.business:on_result"})
 
 
 async def test_it_warns_of_what_status_finds(receiver, variables, api, platform_dsn):
