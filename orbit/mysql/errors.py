@@ -221,14 +221,20 @@ DENIED: Final = frozenset({1044, TABLE_DENIED, COLUMN_DENIED, 1227})
 only a new connection works. Source: MySQL manual, "When Privilege Changes Take Effect"."""
 
 
-def classify(stage: Stage, errno: int | None) -> Kind:
-    """Return the meaning of a failure at `stage`. `errno` is None for a timeout or a cancellation."""
+def classify(stage: Stage, errno: int | None, *, oceanbase: bool = True) -> Kind:
+    """Return the meaning of a failure at `stage`. `errno` is None for a timeout or a cancellation.
+
+    `oceanbase` says whether the server may be OceanBase. Whoever has the connection knows it, and must pass it: on
+    MySQL, one of OceanBase's numbers comes from a trigger or a procedure that refuses a row.
+    """
     if stage is Stage.COMMITTED:
         raise ValueError("nothing fails after COMMIT was confirmed")
     if stage is Stage.COMMITTING:
         return Kind.UNCONFIRMED
     if errno is None:
         return Kind.RECONNECT
+    if errno in _OCEANBASE and not oceanbase:
+        return Kind.DATA
     known = TABLE[stage].get(errno)
     if known is not None:
         return known
@@ -240,20 +246,21 @@ _OWN_LIMITS: Final = frozenset({1038, 1197, TOOK_TOO_LONG})
 """The statement itself needs too much memory for sorting or for the binary log, or more time than its hint allows."""
 
 
-def classify_application(errno: int | None) -> Kind:
+def classify_application(errno: int | None, *, oceanbase: bool = True) -> Kind:
     """Return the meaning of an error of a user's statement. DATA means that it is the statement's own fault.
 
     Such a statement can raise any number, so only known outages and conflicts between transactions pass.
     """
-    kind = Kind.RECONNECT if errno is None else _WORKING.get(errno, Kind.DATA)
+    known = errno is None or errno in _WORKING
+    kind = classify(Stage.WORKING, errno, oceanbase=oceanbase) if known else Kind.DATA
     return kind if kind.passes and errno not in _OWN_LIMITS else Kind.DATA
 
 
-def keeps_connection(errno: int | None) -> bool:
+def keeps_connection(errno: int | None, *, oceanbase: bool = True) -> bool:
     """Return whether the connection can still be used after a statement failed with `errno`."""
     if errno is None or errno in _CLOSES_CONNECTION or errno in DENIED:
         return False
-    return classify(Stage.WORKING, errno) is not Kind.RECONNECT
+    return classify(Stage.WORKING, errno, oceanbase=oceanbase) is not Kind.RECONNECT
 
 
 class DatabaseError(Exception):

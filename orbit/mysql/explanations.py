@@ -33,18 +33,15 @@ _NUMBERS: Final = {
     (3159,): ("the server only accepts TLS", "set ssl_ca or ssl_mode in the DSN"),
     (2026,): ("TLS could not be set up", "check ssl_ca and ssl_mode in the DSN, and the server's certificate"),
     (1193, 1273): ("the server lacks a setting or a collation", "use MySQL 8.4 or newer"),
-    (1015, 1290, 1792, 1836, 1874, 4688): ("the server is read-only", _WRITER),
-    (1053, 3032, 3168, 8001, 8002): ("the server is shutting down or offline", "try again when it is back"),
-    (4038, 4654, 4722): ("a partition has lost its leader", _CLUSTER),
-    (4012,): ("a statement or a transaction has timed out", _CLUSTER),
-    (6002,): ("the server has reported a rollback", _CLUSTER),
+    (1015, 1290, 1792, 1836, 1874): ("the server is read-only", _WRITER),
+    (1053, 3032, 3168): ("the server is shutting down or offline", "try again when it is back"),
     (1235,): (
         "the server or its proxy does not support a statement",
         "for named locks on OceanBase, use 4.3.1 or newer, and set client_session_id_version to 2 in its proxy ODP",
     ),
     (1317, 1927, 3169): ("the statement or its session was killed", "try again"),
-    (1021, 1114, 4184, 4264): ("the server's disk or a table is full", "free some space"),
-    (1037, 1038, 1041, 4013, 4030): ("the server lacks memory", "lower its load, or give it more"),
+    (1021, 1114): ("the server's disk or a table is full", "free some space"),
+    (1037, 1038, 1041): ("the server lacks memory", "lower its load, or give it more"),
     (1153,): ("a statement is larger than the server allows", "raise its max_allowed_packet"),
     (1197,): ("the transaction is too large for the binary log", "raise the server's max_binlog_cache_size"),
     (1205, 3572): ("another transaction holds a lock", _LOAD),
@@ -61,6 +58,16 @@ _NUMBERS: Final = {
 }
 _BY_NUMBER: Final[dict[int | None, tuple[str, str]]] = {
     number: texts for numbers, texts in _NUMBERS.items() for number in numbers
+}
+# On MySQL, a trigger can raise these numbers with a meaning of its own.
+_OF_OCEANBASE: Final[dict[int | None, tuple[str, str]]] = {
+    **dict.fromkeys((4038, 4654, 4722), ("a partition has lost its leader", _CLUSTER)),
+    4012: ("a statement or a transaction has timed out", _CLUSTER),
+    6002: ("the server has reported a rollback", _CLUSTER),
+    4688: _BY_NUMBER[1290],
+    **dict.fromkeys((8001, 8002), _BY_NUMBER[1053]),
+    **dict.fromkeys((4184, 4264), _BY_NUMBER[1021]),
+    **dict.fromkeys((4013, 4030), _BY_NUMBER[1037]),
 }
 
 _BY_KIND: Final = {
@@ -86,8 +93,9 @@ def meaning(errno: int) -> str:
 
 def explanation(errno: int | None, kind: str, detail: str = "") -> str:
     """Return what has happened and what to do. `kind` is a `Kind`, and `detail` a fixed text or empty."""
-    happened, todo = _BY_NUMBER.get(errno, _BY_KIND[kind])
-    if kind == "unconfirmed" and errno in _BY_NUMBER:  # no number says what has become of the transaction
+    known = _BY_NUMBER if kind == "data" else _BY_NUMBER | _OF_OCEANBASE  # on OceanBase, none of them is about data
+    happened, todo = known.get(errno, _BY_KIND[kind])
+    if kind == "unconfirmed" and errno in known:  # no number says what has become of the transaction
         happened = f"{happened}, and {_BY_KIND[kind][0]}"
     number = "" if errno is None else f" (error {errno})"
     return f"{happened}{number}{': ' if detail else ''}{detail}; {todo}"

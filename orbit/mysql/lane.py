@@ -339,13 +339,14 @@ class Lane:
             return
         self._drop()
         errno = errno_of(error)
+        kind = classify(Stage.WORKING, errno, oceanbase=is_oceanbase(connection.server_version))
         if isinstance(error, TimeoutError):
             self._hosts.unanswered(self._generation)
-        elif errno is not None and classify(Stage.WORKING, errno) is Kind.RECONNECT:
+        elif errno is not None and kind is Kind.RECONNECT:
             self._hosts.lost(self._generation)
-        if errno is not None and classify(Stage.WORKING, errno) in refusals:
+        if errno is not None and kind in refusals:
             self._settle(CommitOutcome.NOT_COMMITTED)
-            raise NotCommitted(errno, classify(Stage.WORKING, errno), Stage.WORKING)
+            raise NotCommitted(errno, kind, Stage.WORKING)
         self._settle(CommitOutcome.UNCONFIRMED)
         unconfirmed = CommitUnconfirmed(errno, connection.connection_id)
         if isinstance(error, Exception):

@@ -206,7 +206,7 @@ class Transaction:
             self._connection.drop()
             unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
             self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
-        elif classify_application(errno).passes:
+        elif classify_application(errno, oceanbase=self._oceanbase).passes:
             self._doomed_by(error, duplicate_ok=False)
         else:
             # An error packet does not say whether the transaction is still open. The next OK packet does.
@@ -294,6 +294,10 @@ class Transaction:
             raise self._doomed_by(error, duplicate_ok=duplicate_ok and not results)
         return results
 
+    @property
+    def _oceanbase(self) -> bool:
+        return is_oceanbase(self._connection.server_version)
+
     def _refuse_if_over(self) -> None:
         if self._ended:
             raise RuntimeError("the transaction has ended")
@@ -308,7 +312,7 @@ class Transaction:
             raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         reason: str | None = None
         try:
-            sql = statement_of(statement).sql(parameters, oceanbase=is_oceanbase(self._connection.server_version))
+            sql = statement_of(statement).sql(parameters, oceanbase=self._oceanbase)
         except Unsendable as unsendable:
             reason = str(unsendable)
         if reason is not None:
@@ -317,12 +321,12 @@ class Transaction:
 
     def _doomed_by(self, error: BaseException, *, duplicate_ok: bool) -> BaseException:
         errno = errno_of(error)
-        if not keeps_connection(errno):
+        if not keeps_connection(errno, oceanbase=self._oceanbase):
             self._connection.drop()
         if duplicate_ok and errno == 1062:
             return self._doom(DuplicateKey())
         reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
-        failure = self._doom(StatementFailed(errno, classify(Stage.WORKING, errno), reason))
+        failure = self._doom(StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self._oceanbase), reason))
         # Raise a cancellation, KeyboardInterrupt and similar exceptions unchanged.
         return failure if isinstance(error, Exception) else error
 

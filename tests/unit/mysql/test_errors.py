@@ -160,6 +160,14 @@ def test_an_outage_of_a_cluster_is_not_the_fault_of_a_users_statement() -> None:
     assert classify_application(1235) is _DATA
 
 
+@pytest.mark.parametrize("errno", OCEANBASE)
+def test_on_mysql_a_number_of_oceanbase_is_a_refusal_by_a_trigger(errno: int) -> None:
+    kind = classify(Stage.WORKING, errno, oceanbase=False)
+    assert (kind, classify_application(errno, oceanbase=False)) == (_DATA, _DATA)
+    assert keeps_connection(errno, oceanbase=False)
+    assert str(StatementFailed(errno, kind)) == str(StatementFailed(9999, kind)).replace("9999", str(errno))
+
+
 def test_every_row_of_the_table_is_tested() -> None:
     assert set(TABLE[Stage.OPENING]) == set(OPENING)
     assert set(TABLE[Stage.WORKING]) == set(WORKING)
