@@ -83,7 +83,7 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
                 continue
             if name in ended:
                 await client.delete_schedule(name)
-                _log.info("schedule ended", name=name)
+                _log.warning("schedule ended", name=name, reason="its task has cron=None or every_s=None")
             else:
                 todo = f"if it is no longer wanted, run: orbit schedule delete {name}"
                 _log.warning("schedule not in the code", name=name, todo=todo)

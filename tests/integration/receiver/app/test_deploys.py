@@ -30,6 +30,15 @@ async def test_the_last_start_decides_about_a_schedule_and_logs_each_change(vari
         assert (await client.list_schedules()).schedules == []
 
 
+async def test_the_end_of_a_schedule_is_a_warning(variables):
+    await start(variables, every_s=600)
+    app = App()
+    app.task("sync", cron=None)(lambda: None)
+    with capture_logs() as lines:
+        await declare_schedules(app, load_consume(variables))
+    assert [line["log_level"] for line in lines if line["event"] == "schedule ended"] == ["warning"]
+
+
 @pytest.mark.parametrize(("handler", "paused"), [("other", False), ("sync", True)])
 async def test_a_schedule_of_another_handler_or_a_paused_one_is_not_ended(variables, handler, paused):
     async with OrbitClient.from_environment(variables) as client:
