@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
-from orbit.sdk.runner.handlers import register
+from orbit.sdk.runner.handlers import EXPLICIT_NONE, register
 from orbit.sdk.submission import check_size
 from orbit.sdk.usercode.changes import first_change
 from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
     from orbit.sdk.runner.handlers import RegisteredHandler
+    from receiver.outbox.request import Options
 
 _NAME_OF_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
 
@@ -50,7 +52,27 @@ def handler_of(function: Callable[..., Any], name: str, version: str, payload_ve
         kind = _result_type(function)
         if handler.function is not function or not unwritable(kind):  # otherwise `register` has warned
             _check_result_type(f"task {name}", kind)
-    return dataclasses.replace(handler, ignores_payload=handler.function is not function)
+    # Unlike a client, an app can submit no payload at all. So the default holds for every type; see `marking_none`.
+    default = next(iter(inspect.signature(handler.function).parameters.values())).default
+    return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
+
+
+def marking_none(handler: RegisteredHandler, options: Options) -> Options:
+    """Return the options for a payload that was given as None, so that the function gets None and not its default."""
+    if handler.default is None or handler.default is inspect.Parameter.empty:
+        return options
+    try:
+        handler.payload.decode(b"null")
+    except msgspec.ValidationError:
+        return options  # the type has no None, so only the default can be meant
+    labels = {**(options.get("labels") or {}), EXPLICIT_NONE: "true"}
+    if len(labels) > LABELS_MAX:
+        warn(
+            f"payload of {handler.capability.handler} would arrive changed: None arrives as the parameter's default,"
+            f" because it needs a label, and the task has {LABELS_MAX} already"
+        )
+        return options
+    return options | {"labels": labels}
 
 
 def check_payload(name: str, handler: RegisteredHandler, payload: object) -> None:
@@ -74,13 +96,12 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
 
 def with_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function for a success as a Router calls it, which is without the result."""
-    parameters = [one for one in inspect.signature(function).parameters.values() if one.kind < one.VAR_POSITIONAL]
-    if len(parameters) != 3:
+    if (name := _result_parameter(function)) is None:
         return function
-    if (kind := _hint(function, parameters[2].name, inspect.Parameter.empty)) is inspect.Parameter.empty:
+    if (kind := _hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
         kind = _result_type(task_function)
     elif reason := unreadable(kind):
-        warn(f"on_success: the type of {parameters[2].name} cannot be read from JSON ({reason})")
+        warn(f"on_success: the type of {name} cannot be read from JSON ({reason})")
     decode = _decoder(kind)
 
     @wraps(function)
@@ -104,6 +125,25 @@ def result_decoder(task_function: Callable[..., Any]) -> Callable[[str | None], 
     Raises InvalidConfiguration. The function raises msgspec.ValidationError, a ValueError, if the result does not fit.
     """
     return _decoder(_result_type(task_function))
+
+
+def result_readers(task_function: Callable[..., Any], on_success: Callable[..., Any] | None) -> list[Decoder]:
+    """Return a decoder for each type that the task's result is read as: that of `on_success`, and the returned one.
+
+    Without either, the result is read as plain JSON. Raises TypeError for a type that cannot be read.
+    """
+    kinds = []
+    if on_success and (name := _result_parameter(on_success)):
+        kinds.append(_hint(on_success, name, inspect.Parameter.empty))
+    with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
+        kinds.append(awaited(_hint(task_function, "return", inspect.Parameter.empty)))
+    declared = [one for place, one in enumerate(kinds) if one not in (inspect.Parameter.empty, *kinds[:place])]
+    return [Decoder(one, exact=True) for one in declared or [Any]]
+
+
+def _result_parameter(function: Callable[..., Any]) -> str | None:
+    parameters = [one for one in inspect.signature(function).parameters.values() if one.kind < one.VAR_POSITIONAL]
+    return parameters[2].name if len(parameters) == 3 else None
 
 
 def _decoder(kind: object) -> Callable[[str | None], Any]:

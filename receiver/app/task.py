@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
-from functools import cached_property, update_wrapper
+from functools import cache, cached_property, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
+
+from msgspec import UNSET
 
 from orbit.runtime.extras import load
 from orbit.sdk.errors import InvalidConfiguration
@@ -12,8 +14,9 @@ from orbit.sdk.usercode.standins import plain
 from receiver.app import exactly_once
 from receiver.app.options import defaults_of, ends_schedule, merged, schedule_of
 from receiver.app.queues import queue_name_of
+from receiver.app.results import checking_result
 from receiver.app.retries import classes_of, retrying
-from receiver.app.signatures import check_payload, handler_of, result_decoder, with_result
+from receiver.app.signatures import check_payload, handler_of, marking_none, result_decoder, result_readers, with_result
 from receiver.handler.router import STATES
 from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
     from orbit.protocol.events.event import Event
+    from orbit.protocol.json.decoding import Decoder
     from receiver.app.definition import App
     from receiver.app.options import TaskOptions
     from receiver.handler.transaction import SyncTransaction, Transaction
@@ -55,6 +59,7 @@ class Task(Generic[T, R, F]):
         update_wrapper(self, function, updated=())  # type: ignore[arg-type]
         self.name = name
         self._app, self._function = app, function
+        self._on_success: Callable[..., Any] | None = None
         try:
             self.queue_name = queue_name_of(options.get("queue_name"))
             """The name by which a process chooses this task; see `App.queues`."""
@@ -67,7 +72,8 @@ class Task(Generic[T, R, F]):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
         shown = exactly_once.without_tx(function) if self.exactly_once else function
         self._typed = handler_of(shown, name, options.get("version", "v1"), options.get("payload_version", "v1"))
-        self.handler = exactly_once.handing_back(self._typed) if self.exactly_once else retrying(self._typed, retry_on)
+        checking = checking_result(self._typed, cache(self._result_readers))
+        self.handler = exactly_once.handing_back(self._typed) if self.exactly_once else retrying(checking, retry_on)
         """The function in the form that a worker calls."""
         self.body = exactly_once.as_result_function(function, self._typed) if self.exactly_once else None
         """With `exactly_once`, the function in the form that a receiver calls."""
@@ -75,20 +81,22 @@ class Task(Generic[T, R, F]):
         self._check_exactly_once(options)
         self.schedule = schedule_of(name, self._typed, options)
         """The keyword arguments of `OrbitClient.schedule`, or None if the task has no schedule."""
+        if self.schedule and options.get("payload", UNSET) is None:
+            self.schedule |= marking_none(self._typed, cast("Options", self.schedule))
         self.ends_schedule = ends_schedule(options)
         """Whether `receiver work` deletes a schedule of this name."""
 
-    def submit(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
+    def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        options = self._checked(payload, options)
+        payload, options = self._checked(payload, options)
         key = key_for(self.name) if key is None else key
         self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
-    def statement(self, payload: T = None, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
+    def statement(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
         """Return the task's INSERT. Execute it with SQLAlchemy, or with the transaction of a function for a result.
 
         The same key and payload are the same task. Without a key, it gets a new one, or in a function for a result one
@@ -96,7 +104,7 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        options = self._checked(payload, options)
+        payload, options = self._checked(payload, options)
         key = key_for(self.name) if key is None else key
         row = by_payload(row_of(self.name, payload, key, options), key)
         insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
@@ -136,6 +144,7 @@ class Task(Generic[T, R, F]):
         if self.exactly_once:
             raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS}")
         self._route({"SUCCEEDED"}, with_result(function, self._function))
+        self._on_success = function
         return function
 
     def on_failure(self, function: Callable[[Any, Event], V], /) -> Callable[[Any, Event], V]:
@@ -143,14 +152,23 @@ class Task(Generic[T, R, F]):
         self._route(set(STATES) - {"SUCCEEDED"}, function)
         return function
 
-    def _checked(self, payload: object, given: Options) -> Options:
-        """Check a submission, and return all its options."""
+    def _checked(self, payload: Any, given: Options) -> tuple[Any, Options]:
+        """Check a submission, and return its payload and all its options."""
         options = merged(self._defaults, given)  # first, because a payload's fields are often passed as options
+        if payload is None:
+            options = marking_none(self._typed, options)
+        elif payload is UNSET:
+            payload = None
         check_payload(self.name, self._typed, payload)
         self._check_exactly_once(options)
         if self.exactly_once:
             exactly_once.check_fits(self.name, exactly_once.versions_of(self._typed), payload)
-        return options
+        return payload, options
+
+    def _result_readers(self) -> list[Decoder]:
+        """All versions of a name share their result functions."""
+        shared = [one._on_success for one in self._app.tasks if one.name == self.name]  # noqa: SLF001 - this class
+        return result_readers(self._function, next(filter(None, shared), None))
 
     def _check_exactly_once(self, options: Options) -> None:
         if self.exactly_once and options.get("concurrency_key") is not None:

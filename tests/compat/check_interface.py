@@ -39,6 +39,10 @@ EVERYWHERE = {
     f"orbit.sdk.{method}: Parameter default was changed: timeout_s"
     for method in ("client.OrbitClient.submit", "schedules.ScheduleMethods.schedule")
 }
+# Without the argument the stored payload is still null. The new default only tells that from a None that is given.
+EVERYWHERE |= {
+    f"receiver.app.task.Task.{name}: Parameter default was changed: payload" for name in ("submit", "statement")
+}
 
 
 @functools.cache

@@ -10,7 +10,7 @@ import inspect
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -22,6 +22,7 @@ import msgspec
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json import strict
 from orbit.protocol.json.decoding import Decoder, path_of, unreadable
+from orbit.protocol.json.hints import alternatives
 from orbit.protocol.json.strict import Value
 from orbit.protocol.session.frame import parse_code
 from orbit.protocol.worker.frames import Capability
@@ -34,6 +35,9 @@ TYPES: Final = (
     "take plain JSON (no annotation, or Any), a dataclass, a TypedDict, a msgspec.Struct, a Pydantic model or"
     " msgspec.Raw"
 )
+EXPLICIT_NONE: Final = "payload_is_none"
+"""The label of a task whose null was given as None. An app stores a missing payload as null too, and keys depend on
+that text. Waiting tasks have this label, so it may never change."""
 
 
 class StopReason(StrEnum):
@@ -206,8 +210,8 @@ class RegisteredHandler:
     """A handler's function, and how to call it.
 
     `is_async` says whether to call it in the event loop. Others are called in a thread, because a decorator around an
-    async function may also run it to its end. `default` is that of the payload's parameter. `ignores_payload` says that
-    `function` wraps one without parameters.
+    async function may also run it to its end. `default` is what the function gets for a missing payload.
+    `ignores_payload` says that `function` wraps one without parameters.
     """
 
     capability: Capability
@@ -222,16 +226,16 @@ class RegisteredHandler:
         of = self.capability
         return f"{of.handler}@{of.handler_version}"
 
-    def read(self, text: bytes) -> Any:
-        """Return what the function gets for a payload's JSON, where null means none. Raises msgspec.ValidationError."""
-        if text == b"null" and self.default is not inspect.Parameter.empty:
+    def read(self, text: bytes, labels: Mapping[str, str] | None = None) -> Any:
+        """Return what the function gets for a task's payload and labels. Raises msgspec.ValidationError."""
+        if text == b"null" and self.default is not inspect.Parameter.empty and EXPLICIT_NONE not in (labels or ()):
             return self.default
         return self.payload.decode(text)
 
     def arguments(self, payload: Value, context: TaskContext) -> tuple[Any, ...]:
         """Return the arguments for the call with this payload. Raises InvalidPayload."""
         try:
-            read = self.read(strict.canonical(payload))
+            read = self.read(strict.canonical(payload), context.labels)
         except msgspec.ValidationError as error:
             failure = InvalidPayload(path_of(error), str(error))
         else:
@@ -254,6 +258,8 @@ def register(function: AnyHandler, handler: str, version: str, payload_version: 
     hints = _hints(called(function), handler)
     takes_context = _takes_context(parameters, hints, handler)
     payload = _decoder(hints.get(parameters[0].name, Any), handler)
+    # A client must give a payload. So its None only stands for a missing one if the type does not ask for None.
+    takes_none = type(None) in alternatives(payload.kind)
     # Only a warning, because the function may never return such a value, or one of a subclass that has JSON.
     if reason := unwritable(awaited(hints.get("return", Any))):
         warn(f"handler {handler}: its result cannot be stored as JSON ({reason}), so the task would need a review")
@@ -263,7 +269,7 @@ def register(function: AnyHandler, handler: str, version: str, payload_version: 
         is_async=inspect.iscoroutinefunction(called(function)),
         takes_context=takes_context,
         payload=payload,
-        default=parameters[0].default,
+        default=inspect.Parameter.empty if takes_none else parameters[0].default,
     )
 
 

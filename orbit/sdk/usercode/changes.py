@@ -1,23 +1,28 @@
-"""Compare a payload with what its function would get, and name the first part that differs.
+"""Compare a payload or a result with what its function would get, and name the first part that differs.
 
 A conversion that the function's type asks for is no change: a dict for a dataclass, a text for a datetime, or what a
 validator makes of its input. Nor is a list for a tuple, or a dict for a dataclass, because JSON has nothing else.
+But bytes travel as base64, which no type asks for, so a text for bytes and bytes for a text are changes.
 """
 
 from __future__ import annotations
 
 import typing
+from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, NamedTuple
+from enum import Enum
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from orbit.protocol.json.hints import alternatives, field_hints, fields_of, is_model, keys_read, time_class
 from orbit.sdk.usercode.exceptions import class_name
-from orbit.sdk.usercode.results import payload_of, step_to
+from orbit.sdk.usercode.results import Unfit, payload_of, step_to
 from orbit.sdk.usercode.standins import plain
+
+_BINARY: Final = (bytes, bytearray, memoryview)
 
 
 class _Place(NamedTuple):
@@ -51,7 +56,7 @@ class _Place(NamedTuple):
 def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> str | None:
     """Return a part of a sentence about the first change, or None. It has no values, and keys only if `name_keys`."""
     with suppress(Exception):  # a shortcut for plain JSON that its type keeps whole; anything else is looked at below
-        if given == arrived or given == msgspec.to_builtins(arrived):
+        if given == arrived or given == msgspec.to_builtins(arrived, builtin_types=_BINARY):
             return None
     return next(_changes(given, arrived, _Place("$", alternatives(hint), False, name_keys)), None)
 
@@ -87,11 +92,31 @@ def _changes(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
                 yield from _changes(*pair, place.below(f"[{number}]", number))
     elif isinstance(given, set | frozenset) and isinstance(arrived, set | frozenset):
         yield from _of_set(given, arrived, place)
-    elif not place.converted and not _is_same(given, arrived):
-        if type(given) is type(arrived) or (_is_number(given) and _is_number(arrived)):
-            yield f"{place.path} arrives with another value"
-        elif place.is_open() or (place.declares(given) and not isinstance(given, list | tuple | dict)):
-            yield _as_other_class(given, arrived, place)
+    elif not _is_same(given, arrived):
+        yield from _of_leaf(given, arrived, place)
+
+
+def _of_leaf(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    if isinstance(given, _BINARY) and arrived in ((text := b64encode(given)), text.decode()):
+        yield f"the {class_name(given)} at {place.path} arrives in base64"
+    elif place.converted and not _is_json_of(given, arrived):
+        return  # the type's own code has made this value
+    elif isinstance(given, str) and isinstance(arrived, _BINARY):
+        yield f"the text at {place.path} is read as base64"
+    elif type(given) is type(arrived) or (_is_number(given) and _is_number(arrived)):
+        yield f"{place.path} arrives with another value"
+    elif (
+        place.is_open()
+        or (place.declares(given) and not isinstance(given, list | tuple | dict))
+        or (isinstance(given, Enum) and isinstance(arrived, Enum) and given.name != arrived.name)
+    ):
+        yield _as_other_class(given, arrived, place)
+
+
+def _is_json_of(given: object, arrived: object) -> bool:
+    with suppress(Unfit):  # a model may write a part that has no JSON of its own
+        return _equal(msgspec.json.decode(payload_of(given)), arrived)
+    return False
 
 
 def _as_other_class(given: object, arrived: object, place: _Place) -> str:
@@ -111,6 +136,8 @@ def _is_number(value: object) -> bool:
 
 
 def _is_same(given: Any, arrived: Any) -> bool:
+    if isinstance(given, str) and isinstance(arrived, _BINARY):
+        return given.encode() == arrived  # as a model reads it
     if _is_number(given) and _is_number(arrived):
         return given == arrived or Decimal(str(given)) == Decimal(str(arrived))  # by its digits, 0.1 is Decimal("0.1")
     if type(given) is type(arrived) and time_class(type(given)) and getattr(given, "tzinfo", None):

@@ -23,6 +23,17 @@ async def test_one_call_runs_a_chain_once(shop):
     assert len(await shop.sql("SELECT 1 FROM receiver_task_views")) == 3
 
 
+async def test_an_explicit_none_is_not_the_default(shop):
+    app = App()
+
+    @app.task("purge")
+    def purge(keep_days: int | None = 30):
+        return [keep_days]
+
+    await shop.commit(purge.statement(), purge.statement(None))
+    assert [event.result for event in await run_tasks(app, dsn=shop.dsn)] == ["[30]", "[null]"]
+
+
 async def test_a_call_replaces_the_options_of_the_definition(shop):
     task = App().task("a", idempotent=True, max_attempts=5, priority=2)(lambda payload: None)
     await shop.commit(task.statement(1, key="a", max_attempts=2))

@@ -1,5 +1,6 @@
 """What is submitted is what the task, its result function and the next task get, or the call says why not."""
 
+import asyncio
 import dataclasses
 import enum
 import itertools
@@ -26,6 +27,7 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import InvalidConfiguration, InvalidRequest, TaskContext, WorkerRunner
 from orbit.sdk.runner.handlers import InvalidPayload
 from orbit.sdk.runner.outcome import returned
+from orbit.sdk.testing import run_handler
 from orbit.sdk.usercode.results import payload_of
 from receiver import App
 from receiver.app.signatures import result_decoder, with_result
@@ -44,15 +46,31 @@ def echo(kind, result=Any, **options):
     return App().task("echo", **options)(function)
 
 
-def request(task, payload=None, **options):
+def request(task, *payload, **options):
     """Return what the task's INSERT would store."""
-    values = task.statement(payload, key="k", **options).compile().params
+    values = task.statement(*payload, key="k", **options).compile().params
     return task_in(bytes.fromhex(values["request_hex"]), "")
 
 
-def run(task, payload=None):
-    text = bytes(request(task, payload).payload)
-    return task.handler.function(*task.handler.arguments(strict.parse(text, max_bytes=len(text)), CONTEXT))
+def arriving(task, *payload):
+    """Return what the task's function gets."""
+    stored = request(task, *payload)
+    text, context = bytes(stored.payload), dataclasses.replace(CONTEXT, labels=stored.labels or {})
+    return task.handler.arguments(strict.parse(text, max_bytes=len(text)), context)[0]
+
+
+def run(task, *payload):
+    return task.handler.function(arriving(task, *payload))
+
+
+def returning(value, kind):
+    """Run a task that returns `value`, and declares this type for it."""
+
+    def function():
+        return value
+
+    function.__annotations__ = {"return": kind}
+    return run(App().task("returning")(function))
 
 
 def succeeded(task, value):
@@ -150,6 +168,23 @@ class Kennel(msgspec.Struct):
     dogs: list[Dog]
 
 
+class Paid(BaseModel):
+    id: str
+
+
+class Declined(BaseModel):
+    id: str
+
+
+class File(BaseModel):
+    name: str = ""
+    content: bytes = b""
+
+
+class Light(enum.Enum):
+    STOP = "red"
+
+
 CAT = Cat(fullName="Tom")
 
 
@@ -175,7 +210,7 @@ def test_numbers_are_remembered_while_they_are_used_and_no_longer():
     assert used < 1_500_000
 
 
-@pytest.mark.parametrize(
+changes = pytest.mark.parametrize(
     ("kind", "payload", "part"),
     [
         (Charge, {"cents": 100, "curency": "JPY"}, "$.curency"),
@@ -192,14 +227,80 @@ def test_numbers_are_remembered_while_they_are_used_and_no_longer():
         (list[float], [2**60 + 1], "$[0]"),
         (Doubling, Doubling(1), "$.n"),
         (Login, Login(password="private"), "$.password"),
+        (Paid | Declined, Declined(id="private"), "Declined at $ arrives as Paid"),
+        (list[Paid | Declined], [Paid(id="a"), Declined(id="b")], "Declined at $[1]"),
+        (str, b"private", "$ arrives in base64"),
+        (Charge, Charge(1, bytearray(b"EUR")), "$.currency arrives in base64"),
+        (File, {"name": b"private"}, "$.name arrives in base64"),
+        (File, {"content": b"private"}, "$.content arrives in base64"),
+        (list[bytes], ["text"], "$[0] is read as base64"),
+        (Open, {"data": Decimal("2.5")}, "Decimal at $.data"),
+        (Light, Colour.RED, "Colour at $ arrives as Light"),
     ],
 )
+
+
+@changes
 def test_a_payload_that_would_arrive_changed_is_named_at_the_callers_line(kind, payload, part):
     with pytest.warns(RuntimeWarning, match="changed") as caught:
         request(echo(kind), payload)
     assert (len(caught), caught[0].filename) == (1, __file__)
     assert part in str(caught[0].message)
     assert "private" not in str(caught[0].message)
+
+
+@changes
+def test_a_result_that_would_arrive_changed_is_named_by_the_same_rule(kind, payload, part, monkeypatch):
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")  # for the keys
+    with pytest.warns(RuntimeWarning, match="result of returning.*changed") as caught:
+        assert returning(payload, kind) is payload
+    assert [part in str(one.message) for one in caught] == [True]
+    assert "private" not in str(caught[0].message)
+
+
+def test_the_warning_about_a_result_has_no_key_because_it_is_logged():
+    with pytest.warns(RuntimeWarning, match="changed") as caught:
+        returning({"private": NOON}, dict)
+    assert "private" not in str(caught[0].message)
+
+
+def test_a_result_is_compared_with_what_on_success_gets_also_for_another_version():
+    app = App()
+    task, newer = (app.task("pay", version=one)(lambda id_: Declined(id=id_)) for one in ("v1", "v2"))
+    times = app.task("time")(lambda: NOON)
+
+    @task.on_success
+    def paid(tx, event, result: Paid | Declined): ...
+
+    @times.on_success
+    def timed(tx, event, result: datetime): ...
+
+    assert run(times) == NOON  # as plain JSON, it would be a text
+    for one in (task, newer):
+        with pytest.warns(RuntimeWarning, match="Declined.*Paid"):
+            run(one, "a")
+
+
+@pytest.mark.parametrize("options", [{}, {"retry_on": OSError}])
+async def test_an_async_result_is_compared_too(options):
+    @App().task("pay", **options)
+    async def pay() -> Paid | Declined:
+        await asyncio.sleep(0)
+        return Declined(id="a")
+
+    with pytest.warns(RuntimeWarning, match="Declined.*Paid"):
+        assert await pay.handler.function(*pay.handler.arguments(None, CONTEXT)) == Declined(id="a")
+
+
+def test_a_filter_for_errors_cannot_make_finished_work_fail():
+    with warnings.catch_warnings(record=True, action="error") as caught:
+        assert returning(b"a", str) == b"a"
+    assert [one.category for one in caught] == [RuntimeWarning]
+
+
+@pytest.mark.parametrize("value", [object(), "no number"])
+def test_a_result_that_is_refused_is_left_to_the_runner_and_its_readers(value):
+    assert returning(value, int) is value
 
 
 @pytest.mark.parametrize(
@@ -228,10 +329,16 @@ def test_a_payload_that_would_arrive_changed_is_named_at_the_callers_line(kind, 
         (Legacy, {"old": 1}, Legacy(old=1)),
         (Open, {"more": (1,)}, Open(more=[1])),
         (pydantic.RootModel[list[int]], ["1"], pydantic.RootModel[list[int]]([1])),
+        (bytes, b"a", b"a"),
+        (File, {"content": "a"}, File(content=b"a")),
+        (File, File(content=b"a"), File(content=b"a")),
+        (File, {"name": UUID(int=0)}, File(name=str(UUID(int=0)))),
+        (Any, {"price": 0.1}, {"price": 0.1}),
     ],
 )
 def test_an_ordinary_conversion_gives_no_warning(kind, payload, arrives):
-    assert run(echo(kind), payload) == arrives  # any warning fails a test
+    assert arriving(echo(kind), payload) == arrives  # any warning fails a test
+    assert returning(payload, kind) is payload
 
 
 def test_a_payload_for_a_function_without_parameters_gives_a_warning():
@@ -246,6 +353,46 @@ def test_without_a_payload_the_parameter_has_its_default():
     task = App().task("cleanup", every_s=60)(cleanup)
     assert (run(task), run(task, 0)) == (30, 0)
     assert task.handler.arguments(task.schedule["payload"], CONTEXT) == (30,)
+
+
+def purge(keep_days: int | None = 30):
+    return [keep_days]
+
+
+def unannotated(keep_days=30):
+    return [keep_days]
+
+
+def never_none(keep_days: int = 30):
+    return [keep_days]
+
+
+@pytest.mark.parametrize(("function", "for_none"), [(purge, None), (unannotated, None), (never_none, 30)])
+def test_only_a_missing_payload_means_the_default_if_the_type_allows_none(function, for_none):
+    task = App().task("purge", labels={"shop": "a"})(function)
+    assert (run(task), run(task, None), run(task, 7)) == ([30], [for_none], [7])
+    missing, given = request(task), request(task, None)
+    assert (bytes(missing.payload), bytes(given.payload)) == (b"null", b"null")  # so used keys stay valid
+    assert missing.labels == {"shop": "a"}
+    assert given.labels.items() >= missing.labels.items()
+
+
+def test_none_is_not_refused_if_the_labels_leave_no_room_for_it():
+    task = App().task("purge", labels=dict.fromkeys("abcdefgh", "x"))(purge)
+    with pytest.warns(RuntimeWarning, match="changed"):
+        assert run(task, None) == [30]
+
+
+@pytest.mark.parametrize(("options", "arrives"), [({}, 30), ({"payload": None}, None)])
+def test_a_schedule_tells_none_from_a_missing_payload(options, arrives):
+    task = App().task("purge", every_s=60, **options)(purge)
+    context = dataclasses.replace(CONTEXT, labels=task.schedule.get("labels", {}))
+    assert task.handler.arguments(task.schedule["payload"], context) == (arrives,)
+
+
+@pytest.mark.parametrize(("function", "arrives"), [(purge, None), (unannotated, 30), (never_none, 30)])
+async def test_a_plain_handler_gets_a_clients_none_if_its_type_names_none(function, arrives):
+    assert (await run_handler(function, None)).result == [arrives]
 
 
 def test_a_second_parameter_that_does_not_look_like_a_context_is_named_at_the_definition():
