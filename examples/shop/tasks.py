@@ -4,7 +4,6 @@ import os
 from dataclasses import asdict, dataclass
 
 import httpx
-from sqlalchemy import Update, update
 
 from examples.shop.models import Order
 from orbit.sdk import TaskContext
@@ -44,15 +43,23 @@ def tell_warehouse(notice: Notice, context: TaskContext) -> None:
 @charge.on_success
 async def paid(transaction: Transaction, event: Event, receipt: Receipt | None) -> None:
     """The receipt is None if a person has resolved the task without one."""
-    if await transaction.execute(new_state(event)):
+    if await change_state(transaction, event):
         await transaction.execute(tell_warehouse.statement(Notice(event.key, receipt), key=f"paid-{event.key}"))
 
 
 @charge.on_failure
 async def not_paid(transaction: Transaction, event: Event) -> None:
-    await transaction.execute(new_state(event))
+    await change_state(transaction, event)
 
 
-def new_state(event: Event) -> Update:
-    """The key exists before the task, and a manual retry keeps it. A success is final."""
-    return update(Order).where(Order.order_key == event.key, Order.state != "SUCCEEDED").values(state=event.state)
+async def change_state(transaction: Transaction, event: Event) -> bool:
+    """Give the order the task's state, and return False if it is paid already, because a success is final.
+
+    The key exists before the task, and a manual retry keeps it. If no order has it, `get_one` raises an exception, so
+    the result waits and is reported.
+    """
+    order = await transaction.session.get_one(Order, event.key, with_for_update=True)
+    if order.state == "SUCCEEDED":
+        return False
+    order.state = event.state
+    return True

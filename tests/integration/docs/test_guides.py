@@ -16,6 +16,13 @@ from tests.support.processes.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 START_S = 120
+WITHOUT_ORDER = {
+    "django.md": "python manage.py shell -c 'from django.db import transaction; from shop.tasks import charge\n"
+    'with transaction.atomic(): charge.submit(1, key="gone")\'',
+    "sqlalchemy.md": "python -c 'from shop import Session, charge\n"
+    'with Session.begin() as session: session.execute(charge.statement(1, key="gone"))\'',
+}
+"""Commands that submit a charge whose result finds no order."""
 
 
 class Reader:
@@ -82,3 +89,6 @@ def test_a_reader_gets_one_order_paid_and_repairs_another(runs, page, table):
     reader.sees("SELECT COUNT(*) FROM receiver_inbox", "3")
     reader.sees(orders, "order-2\tPAID\t500")
     assert reader.run("orbit task list --open") == ""
+
+    reader.run(WITHOUT_ORDER[page])
+    reader.sees("SELECT reason FROM receiver_quarantine", "handler_failed")

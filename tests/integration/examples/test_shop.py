@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from sqlalchemy import NullPool
+from sqlalchemy.exc import NoResultFound
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from examples.shop import test_orders
@@ -60,7 +61,6 @@ async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(
     charged = partial(make_event, handler="shop.charge", key="order-1")
     first = charged(state="NEEDS_REVIEW")
     for event, state in (
-        (charged(key="order-2"), "NEW"),
         (first, "NEEDS_REVIEW"),
         (charged(retry_of=first.task_id, result={"charged_cents": 5}), "SUCCEEDED"),
         (charged(state=resolved, task_id=first.task_id, task_version=2), "SUCCEEDED"),
@@ -68,3 +68,10 @@ async def test_a_retry_pays_the_order_and_resolving_the_original_leaves_it_paid(
         await apply(app, event, dsn=receiver.dsns.run.render())
         assert await receiver.sql("SELECT state FROM orders") == [{"state": state}]
     assert [one.key for one in await submitted(dsn=receiver.dsns.run.render())] == ["paid-order-1"]
+
+
+@pytest.mark.usefixtures("sessions")
+@pytest.mark.parametrize("state", ["FAILED", "SUCCEEDED"])
+async def test_a_result_without_its_order_fails(receiver, state):
+    with pytest.raises(NoResultFound):
+        await apply(app, make_event(handler="shop.charge", key="gone", state=state), dsn=receiver.dsns.run.render())
