@@ -9,7 +9,7 @@ from kombu.transport import virtual
 
 from receiver.celery import writing
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages import Message, submission
+from receiver.celery.messages import Message
 
 _CONSUMING: Final = (
     "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on Orbit's page"
@@ -50,7 +50,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
         self._inplace_augment_message(message, exchange, routing_key)
         for queue in sorted(queues):
-            writing.send(message["headers"], submission(celery, message | {"queue": queue}))
+            writing.publish(celery, message | {"queue": queue})
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""

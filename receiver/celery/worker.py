@@ -20,6 +20,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
+from receiver.celery import transactional
 
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
@@ -125,3 +126,4 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
         yield "bootsteps", "use the signals worker_ready and worker_shutdown"
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
+    yield from transactional.advice(celery)

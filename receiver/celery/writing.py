@@ -11,8 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.extras import load
+from receiver.celery.messages import submission
+from receiver.celery.transactional import is_transactional
 from receiver.django.installed import is_configured
 from receiver.handler.current import CURRENT
+from receiver.handler.origin import ORIGIN
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of
 
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection
     from sqlalchemy.orm import Session
 
-    from receiver.celery.messages import Submission
+    from receiver.celery.messages import Message, Submission
 
 _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
@@ -60,13 +63,51 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
         write(one)
 
 
+def publish(celery: Any, message: Message) -> None:
+    """Write the task of a message as its option `transactional` says. Raises as `write` does."""
+    headers = message["headers"]
+    if is_transactional(celery, headers["task"]) or _held_with(headers) is not None:
+        send(headers, submission(celery, message))
+    else:
+        _commit_at_once(celery, message)
+
+
 def send(headers: Mapping[str, Any], task: Submission) -> None:
     """Write the task of a message, unless it is a successor of the running task."""
-    own, held = _RUNNING.get() or (None, [])
-    if own and (headers["id"] == own["id"] or (headers.get(_NESTING) or 0) > (own.get(_NESTING) or 0)):
+    if (held := _held_with(headers)) is not None:
         held.append(task)
     else:
         write(task)
+
+
+def _held_with(headers: Mapping[str, Any]) -> list[Submission] | None:
+    """Return the list that holds a message back if it is the retry or the replacement of the running task."""
+    own, held = _RUNNING.get() or (None, [])
+    if own and (headers["id"] == own["id"] or (headers.get(_NESTING) or 0) > (own.get(_NESTING) or 0)):
+        return held
+    return None
+
+
+def _commit_at_once(celery: Any, message: Message) -> None:
+    """Commit a task on a connection of our own, whatever transaction the sender has."""
+    call = CURRENT.get()
+    if call is not None and call.dbapi.on_loop:
+        raise TypeError(_ON_LOOP)  # all other results and leases would wait for the statement
+    # A result function can be rolled back and called again. With a derived key, its second call would send nothing,
+    # although a plugin has taken a lock for that task.
+    token = ORIGIN.set(ORIGIN.get() if call is None else None)
+    try:
+        task = submission(celery, message)
+    finally:
+        ORIGIN.reset(token)
+    if is_configured():
+        load("receiver.django.sending:send_alone")(_row_in_project(task), OperationalError)
+    else:
+        load("receiver.outbox.alone:commit")(by_payload(row_of(*task), task.key), OperationalError)
+
+
+def _row_in_project(task: Submission) -> dict[str, Any]:
+    return by_payload(load("receiver.django.outbox:row_in_project")(*task), task.key)
 
 
 def write(task: Submission) -> None:
@@ -75,11 +116,16 @@ def write(task: Submission) -> None:
     if call is not None and call.dbapi.on_loop and session is None:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if session is None and is_configured():
-        row = by_payload(load("receiver.django.outbox:row_in_project")(*task), task.key)
-        load("receiver.django.sending:send")(row, OperationalError)
+        load("receiver.django.sending:send")(_row_in_project(task), OperationalError)
         return
     row = by_payload(row_of(*task), task.key)
     if session is None and call is None:
         load("receiver.outbox.alone:commit")(row, OperationalError)
-    else:
-        (session or call.sync_transaction).execute(load("receiver.outbox.statement:statement_of")(row))  # type: ignore[union-attr]
+        return
+    result = (session or call.sync_transaction).execute(load("receiver.outbox.statement:statement_of")(row))  # type: ignore[union-attr]
+    # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
+    # not name its connection.
+    if call is None and hasattr(result, "connection"):
+        from receiver.celery import uncommitted  # noqa: PLC0415 - a sender with Django loads no SQLAlchemy
+
+        uncommitted.watch(session, result.connection, (task.options.get("labels") or {}).get("task", task.handler))

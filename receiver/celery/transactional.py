@@ -1,0 +1,35 @@
+"""The option `transactional=False`, with which a task commits at once, and the tasks that need it. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from orbit.sdk.errors import InvalidConfiguration
+
+_LOCKING: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton")}
+"""The package and name of each base class that takes a lock when a task is sent, and frees it when the task ends."""
+_ADVICE: Final = "give them transactional=False, or a rollback drops the task and its lock blocks later calls"
+
+
+def is_transactional(celery: Any, name: str) -> bool:
+    """Whether a task joins its sender's transaction. The task's own option wins. Raises InvalidConfiguration."""
+    where, value = f"task {name}", getattr(celery.tasks.get(name), "transactional", None)
+    if value is None:
+        where, value = (
+            "broker_transport_options",
+            (celery.conf.broker_transport_options or {}).get("transactional", True),
+        )
+    if not isinstance(value, bool):
+        raise InvalidConfiguration(f"{where}: transactional must be True or False")
+    return value
+
+
+def advice(celery: Any) -> Iterator[tuple[str, str]]:
+    """Yield the tasks whose lock would outlast a rollback, with what to do. Raises InvalidConfiguration."""
+    if names := sorted(name for name, task in celery.tasks.items() if is_transactional(celery, name) and _locks(task)):
+        yield f"unlocking of {', '.join(names)} after a rollback", _ADVICE
+
+
+def _locks(task: Any) -> bool:
+    return any((one.__module__.partition(".")[0], one.__name__) in _LOCKING for one in task.__class__.__mro__)

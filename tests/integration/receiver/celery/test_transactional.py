@@ -1,0 +1,113 @@
+"""With `transactional=False`, a task commits at once, whatever transaction its sender has."""
+
+import sys
+from asyncio import to_thread
+from subprocess import run
+
+import pytest
+from celery import Celery, Task
+
+from orbit.sdk import InvalidConfiguration
+from receiver import Router
+from receiver.celery import app_of, joining
+from receiver.celery.transactional import advice
+from receiver.testing import apply, make_event, run_tasks, submitted
+from tests.support.checkout import ROOT
+from tests.support.processes.waiting import DEADLINE_S
+from tests.support.receiver import celery_jobs as jobs
+from tests.support.receiver.library import engine_of
+
+
+@pytest.fixture
+def choose(monkeypatch, shop):
+    """Return a function that sets the option for all tasks, and for `jobs.add`."""
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
+
+    def choose(for_all, for_add=None):
+        monkeypatch.setitem(jobs.app.conf, "broker_transport_options", {"transactional": for_all})
+        monkeypatch.setattr(type(jobs.app.tasks["jobs.add"]), "transactional", for_add, raising=False)
+
+    return choose
+
+
+async def sent(shop):
+    return sorted(one.task.handler for one in await submitted(dsn=shop.dsn))
+
+
+@pytest.mark.parametrize(
+    ("for_all", "for_add", "kept"),
+    [(True, False, ["jobs.add"]), (False, None, ["jobs.add", "jobs.slow"]), (False, True, ["jobs.slow"])],
+)
+async def test_it_outlasts_a_rollback_and_the_option_of_the_task_wins(shop, choose, for_all, for_add, kept):
+    def send():
+        with engine_of(shop.run_dsn).connect() as connection, joining(connection):
+            jobs.add.delay(1, 1)
+            jobs.slow.delay()
+            connection.rollback()
+
+    choose(for_all, for_add)
+    await to_thread(send)
+    assert await sent(shop) == kept
+
+
+async def test_each_call_of_a_result_function_sends_it_again(shop, choose):
+    def fails(tx, event):
+        jobs.add.delay(1, 1)
+        jobs.slow.delay()
+        raise KeyError
+
+    choose(True, False)
+    router, event = Router(), make_event(handler="a")
+    router.on("a")(fails)
+    for _ in range(2):
+        with pytest.raises(KeyError):
+            await apply(router, event, dsn=shop.dsn)
+    assert await sent(shop) == ["jobs.add", "jobs.add"]
+
+
+async def test_the_announcement_of_a_body_still_joins_its_transaction(shop, choose):
+    async def fails_afterwards(tx, event):
+        await app_of(jobs.app)(tx, event)
+        raise KeyError
+
+    choose(False)
+    await to_thread(jobs.credit.delay, 5)
+    (event, *_) = await run_tasks(jobs.app, dsn=shop.dsn)
+    with pytest.raises(KeyError):
+        await apply(fails_afterwards, event, dsn=shop.dsn, name="another")
+    assert await sent(shop) == ["celery.announce", "jobs.add", "jobs.add", "jobs.credit"]
+
+
+async def test_a_text_for_the_option_is_refused(shop, choose):
+    choose("False")
+    with pytest.raises(InvalidConfiguration, match="broker_transport_options: transactional"):
+        await to_thread(jobs.slow.delay)
+    assert await sent(shop) == []
+
+
+@pytest.mark.long
+async def test_with_django_it_outlasts_the_rollback_of_atomic(shop):
+    command = [sys.executable, "-m", "tests.support.django_sending.rolled_back"]
+    await to_thread(run, command, cwd=ROOT, env={"SITE_DATABASE": shop.dsn}, check=True, timeout=DEADLINE_S)
+    assert await sent(shop) == ["at_once", "at_once"]
+
+
+def test_the_advice_names_the_tasks_of_celery_once_and_celery_singleton_without_the_option():
+    def nothing():
+        pass
+
+    once = type("QueueOnce", (Task,), {"__module__": "celery_once.tasks"})
+    singleton = type("Singleton", (Task,), {"__module__": "celery_singleton.singleton"})
+    with Celery(set_as_current=False) as app:
+        for name, options in {
+            "once": {"base": once},
+            "derived": {"base": type("Own", (singleton,), {})},
+            "has the option": {"base": once, "transactional": False},
+            "namesake": {"base": type("Singleton", (Task,), {"__module__": "shop"})},
+        }.items():
+            app.task(name=name, shared=False, **options)(nothing)
+        ((what, todo),) = advice(app)
+        assert [name for name in sorted(app.tasks) if name in what] == ["derived", "once"]
+        assert "transactional=False" in todo
+        app.conf.broker_transport_options = {"transactional": False}
+        assert list(advice(app)) == []
