@@ -33,6 +33,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.fence import is_paused
 from receiver.restore.loss import LossCheck, NodeTooOld
+from receiver.restore.lost_tasks import LatestLost, latest_lost
 from receiver.settings import load_consume
 from receiver.setup.startup import check_quarantine
 
@@ -49,6 +50,13 @@ DAY: Final = timedelta(days=1)
 CHECKS: Final = "checks"
 SIGNS: Final = "signs"
 """The key under which `_database` returns keyword arguments for `problems`. They are removed before printing."""
+_LAST_FIELDS: Final = (
+    "outbox_changed_keys",
+    "outbox_lost_at_least",
+    "outbox_not_compared_until",
+    "outbox_lost_unknown",
+)
+"""These are printed after the fields that earlier releases had, so that scripts find those in their places."""
 _NO_TABLE: Final = (
     "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
     " `receiver replay --missing`"
@@ -101,6 +109,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
             found["tasks_not_started_capped"] = True
         if unstarted.open:
             found["tasks_not_started_command"] = unstarted.command
+    found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]
@@ -124,8 +133,13 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         )
         loss: dict[str, Any] | str = {}
         coverage: dict[str, Any] = {}
+        lost: LatestLost | str = LatestLost()
         if not isinstance(database, str) and not isinstance(backlog, str):
-            loss = await answered(_missing(LossCheck(client, lane, settings.scope, settings.subscription_id), coverage))
+            check = LossCheck(client, lane, settings.scope, settings.subscription_id)
+            loss = await answered(_missing(check, coverage))
+            if database[SIGNS]["outbox"] is not None:
+                rows = Outbox(second, settings.credentials.queue_id, budget_s=ANSWER_S)
+                lost = await answered(latest_lost(client, rows, check.gone.removed_until))
     found = {name: one[name] for one in (instance, database, loss) if isinstance(one, dict) for name in one}
     checks = found.pop(CHECKS, {})
     if isinstance(backlog, str):
@@ -150,11 +164,11 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         quarantined=found.get("quarantined"),
         missing=found.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
+        lost_tasks=None if isinstance(lost, str) else lost.tasks,
         **signs,
     )
-    silent = [
-        f"{name}: {why}" for name, why in (("receiver", instance), ("missing events", loss)) if isinstance(why, str)
-    ]
+    answers = {"receiver": instance, "missing events": loss, "lost tasks": lost}
+    silent = [f"{name}: {why}" for name, why in answers.items() if isinstance(why, str)]
     if "missing_unknown" in found:
         silent.append(f"missing events: {found['missing_unknown']}")
     found |= coverage
@@ -163,7 +177,19 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
         found |= {"outbox_waiting": outbox.waiting, "outbox_refused": outbox.refused, "outbox_behind_s": behind_s}
         if outbox.changed.keys:
             found["outbox_changed_keys"] = outbox.changed.keys
+        if not isinstance(lost, str):
+            found |= _lost_fields(lost)
     return found, wrong, silent
+
+
+def _lost_fields(lost: LatestLost) -> dict[str, Any]:
+    """Return how many tasks Orbit has lost, and what was not compared. Fields with nothing to say are left out."""
+    fields = {
+        "outbox_lost_at_least": len(lost.tasks.keys),
+        "outbox_not_compared_until": lost.since and format_time(lost.since),
+        "outbox_lost_unknown": lost.unfinished and as_typed(lost.unfinished),
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 async def answered(asking: Coroutine[Any, Any, T]) -> T | str:

@@ -16,7 +16,7 @@ from receiver.commands.run import FAILURE, clear_line, read_located, read_settin
 from receiver.consume.run import find_subscription
 from receiver.outbox.rows import Outbox
 from receiver.repair.verify.examine import examine
-from receiver.repair.verify.outbox import lost_tasks
+from receiver.repair.verify.outbox import compare_outbox
 from receiver.repair.verify.platform import compare
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rules import Fault, Problem, Scope
@@ -72,7 +72,7 @@ async def _everything(reader: Reader, settings: ConsumeSettings | None) -> Async
                 check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare(client, settings.subscription_id, reader, scope, check):
                     yield scope, faults
-                async for faults in lost_tasks(client, Outbox(lane, scope.queue_id), check.gone.removed_until):
+                async for faults in compare_outbox(client, Outbox(lane, scope.queue_id), check.gone.removed_until):
                     yield scope, faults
                 if until := await check.gone.removed_until():
                     clear_line()

@@ -72,12 +72,14 @@ def problems(
     mistakes: Iterable[Recorded] = (),
     paused: bool = False,
     outbox: Summary | None = None,
+    lost_tasks: Listed | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
     `checks` are those of /readyz. `database` is why the database does not answer, if so. `quarantined` is how many
     events wait in the quarantine. `doubt_s` is the age of the oldest unconfirmed COMMIT, and `storing` says that an
-    event was stored a moment ago. `paused` says that a receiver waits for the end of a restore.
+    event was stored a moment ago. `paused` says that a receiver waits for the end of a restore. `lost_tasks` were
+    submitted, but Orbit does not have them.
     """
     found = [*[_PAUSED] * paused, *_now(checks, database), *map(_mistake, mistakes), *_unsent(outbox)]
     failing = {} if isinstance(backlog, str) else backlog.failing
@@ -133,6 +135,8 @@ def problems(
                 urgent=True,
             )
         )
+    if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
+        found.append(_lost(lost_tasks))
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
             found.append(
@@ -215,6 +219,18 @@ def _tasks(count: int) -> str:
 def _named(tasks: Listed) -> str:
     more = len(tasks.keys) - len(tasks.named)
     return ", ".join(tasks.named) + (f", and {more:,} more" if more else "")
+
+
+def _lost(tasks: Listed) -> Problem:
+    return Problem(
+        source="outbox",
+        title=f"Submitted tasks are missing in Orbit: at least {len(tasks.keys):,}",
+        advice=f"Orbit has confirmed these, and they have no stored result: {_named(tasks)}. Its database went back to"
+        " an earlier state, so follow the steps for that in docs/production.md. `receiver verify --platform` names all"
+        " such tasks. One that a worker had already begun runs a second time when you send them again with:",
+        command="receiver outbox resubmit",
+        urgent=True,
+    )
 
 
 def _replayed(outbox: Summary) -> Iterator[Problem]:

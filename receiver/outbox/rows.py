@@ -18,7 +18,7 @@ from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.setup.binding import DATABASE_ID
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Collection, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -65,6 +65,7 @@ PAGE: Final = sql(
     f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MOST}"
 )
+BEFORE_LATEST: Final = sql(f"SELECT due_at FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count")
 KEYED: Final = sql(f"SELECT {_ENTRY} FROM receiver_outbox WHERE operation_key IN ($keys) LIMIT {MOST}")
 NAMES: Final = sql(
     "SELECT CAST(operation_key AS BINARY), CAST(handler AS BINARY),"
@@ -187,9 +188,9 @@ class Outbox:
                 )
         return found._replace(
             refused=len(refused),
-            held=await self._listed([one.key for one in refused if is_held(one.reason)]),
+            held=await self.listed([one.key for one in refused if is_held(one.reason)]),
             unchecked=sum(is_unchecked(one.reason) for one in refused),
-            changed=await self._listed(other_arguments),
+            changed=await self.listed(other_arguments),
         )
 
     async def dismiss_changed(self) -> list[str]:
@@ -203,7 +204,8 @@ class Outbox:
         reading = self._lane.read(partial(changed.read, queue_id=self._queue_id), budget_s=self._budget_s)
         return await if_migrated(reading) or []
 
-    async def _listed(self, keys: Sequence[str]) -> Listed:
+    async def listed(self, keys: Sequence[str]) -> Listed:
+        """Return these keys with a description of the first few tasks."""
         rows = await if_migrated(self._fetch(NAMES, keys=list(keys[:NAMED]))) or ()
         names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
         return Listed(tuple(keys), tuple(names.get(key, key) for key in keys[:NAMED]))
@@ -217,10 +219,21 @@ class Outbox:
         others = await self.other_queues() if entries else set()
         return [one for one in entries if one.queue not in others]
 
-    async def pages(self, *states: State, before: datetime | None = None) -> AsyncIterator[list[Entry]]:
-        """Return the rows in these states, queue by queue, in the order of `due_at`, and only those `before` a time."""
+    async def pages(
+        self,
+        *states: State,
+        since: datetime | None = None,
+        before: datetime | None = None,
+        queues: Collection[str] | None = None,
+    ) -> AsyncIterator[list[Entry]]:
+        """Return the rows in these states, queue by queue, in the order of `due_at`.
+
+        `since` and `before` limit `due_at`, and `queues` the column `queue_id`.
+        """
         for state, queue_id in await self._groups():
-            after = None
+            if queues is not None and queue_id not in queues:
+                continue
+            after = None if since is None else (since, "")
             while state in states and (page := await self._page(state, queue_id, after, before)):
                 yield page
                 if len(page) < MOST:
@@ -249,10 +262,21 @@ class Outbox:
             count += await self._change(RESUBMIT, entries)
         return count
 
-    async def unanswered(self) -> AsyncIterator[list[Entry]]:
+    async def unanswered(self, since: datetime | None = None) -> AsyncIterator[list[Entry]]:
         """Return pages of this queue's rows that were submitted by now, and whose tasks have no stored result."""
-        async for _, entries in self._submitted(await self.now()):  # the relay goes on meanwhile
+        async for _, entries in self._submitted(await self.now(), since):  # the relay goes on meanwhile
             yield entries
+
+    async def start_of_latest(self, count: int) -> datetime | None:
+        """Return the time after which the last `count` rows were submitted, or None if there are not more than that.
+
+        Rows that name this queue and rows that name none are counted apart, and the later time is returned.
+        """
+        times = []
+        for queue_id in (self._queue_id, NO_QUEUE):
+            reading = self._fetch(BEFORE_LATEST, state=State.SUBMITTED.value, queue_id=queue_id, count=count)
+            times += [valid_time(at) for (at,) in await if_migrated(reading) or ()]
+        return max(times, default=None)
 
     async def done(self, before: datetime) -> AsyncIterator[list[Entry]]:
         """Return the rows that were discarded before this time, or were submitted before it and have a result."""
@@ -261,13 +285,15 @@ class Outbox:
         async for page in self.pages(State.DISCARDED, before=before):
             yield await self.own(page)
 
-    async def _submitted(self, before: datetime) -> AsyncIterator[tuple[list[Entry], list[Entry]]]:
+    async def _submitted(
+        self, before: datetime, since: datetime | None = None
+    ) -> AsyncIterator[tuple[list[Entry], list[Entry]]]:
         """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without.
 
         A result counts under any receiver name.
         """
         names = [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
-        async for page in self.pages(State.SUBMITTED, before=before):
+        async for page in self.pages(State.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             mine = [one for one in page if one.queue == self._queue_id]
             ids = [one.task_id for one in mine]
             found = {

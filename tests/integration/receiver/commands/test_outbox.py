@@ -1,7 +1,12 @@
 """What a person does about the outbox: refused tasks, pruning, and the restore of either side."""
 
+import pytest
+
 from orbit.sdk import OrbitClient
+from orbit.server.services.access import Permission
+from receiver.restore.lost_tasks import LATEST
 from tests.support.database.admin import sql
+from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
 
 
@@ -108,7 +113,67 @@ async def test_a_task_that_the_retention_has_removed_is_not_lost(application, ra
     async with application.receiver():
         await application.all_submitted()
     await forget(application, "removed")
-    (unexplained,) = await ran("verify --platform", variables=application.variables)
+    unexplained = await ran("verify --platform", "status", variables=application.variables)
     await sql(application.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", application.queue_id)
-    (explained,) = await ran("verify --platform", variables=application.variables)
-    assert (unexplained.code, explained.code) == (1, 0)
+    explained = await ran("verify --platform", "status", variables=application.variables)
+    assert [one.code for one in (*unexplained, *explained)] == [1, 1, 0, 0]
+
+
+async def test_retention_explains_an_old_task_with_a_new_row_but_no_new_task(application, ran):
+    async with OrbitClient.from_environment(application.variables) as client:
+        await client.submit("charge", 0, key="old")
+    await sql(application.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", application.queue_id)
+    await application.commit("old", "new")
+    async with application.receiver():
+        await application.all_submitted()
+    await forget(application, "old", "new")
+    (status,) = await ran("status --json", variables=application.variables)
+    (problem,) = status.objects[0]["problems"]
+    assert (status.objects[0]["outbox_lost_at_least"], "new (charge)" in problem) == (1, True)
+
+
+async def test_status_names_the_tasks_that_orbit_has_lost_until_they_are_sent_again(application, ran, api):
+    await application.commit("answered", "lost", "known")
+    await application.commit("lost-with-queue", queue_id=application.queue_id)
+    async with application.receiver():
+        await application.all_submitted()
+        await api.cancel((await application.rows())["answered"]["task_id"])
+        await eventually(lambda: application.sql("SELECT 1 FROM receiver_task_views"))
+        await forget(application, "answered", "lost", "lost-with-queue")
+        before, _ = await ran("status --json", "outbox resubmit", variables=application.variables)
+        await application.all_submitted()
+        (after,) = await ran("status --json", variables=application.variables)
+    (problem,) = before.objects[0]["problems"]
+    assert (before.code, before.objects[0]["outbox_lost_at_least"]) == (1, 2)
+    assert all(f"{key} (charge)" in problem for key in ("lost", "lost-with-queue"))
+    assert (after.code, "outbox_lost_at_least" in after.objects[0]) == (0, False)
+
+
+async def test_status_without_the_permission_to_ask_says_so_and_raises_no_alarm(application, ran, credentials):
+    await application.commit("one", "two")
+    async with application.receiver():
+        await application.all_submitted()
+    names = {name: credentials[name] for name in ("application", "namespace", "environment", "queue")}
+    permissions = [one for one in Permission if one is not Permission.TASKS_READ]
+    token = (await fresh_credentials(application.platform, permissions=permissions, **names))["token"]
+    variables = application.variables | {"ORBIT_TOKEN": token}
+    status, verify = await ran("status --json", "verify --platform --json", variables=variables)
+    assert (status.code, "tasks:read" in status.objects[0]["outbox_lost_unknown"]) == (0, True)
+    assert [one["problem"] for one in verify.objects] == ["not_compared"]
+
+
+@pytest.mark.long
+async def test_status_compares_only_the_latest_rows_and_says_so(application, ran):
+    """One row was submitted in each second, and row 0 last. Each thousandth has gone to this queue, and is lost."""
+    await application.sql(
+        "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, state,"
+        " chosen_queue_id, task_id, created_at, due_at)"
+        " WITH RECURSIVE d (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM d WHERE n < 199)"
+        " SELECT n, '', 'h', '{}', 2, '', 'submitted', IF(n MOD 1000, 'other', %s), LPAD(n, 32, 'f'), '2020-01-01',"
+        " '2020-01-02' - INTERVAL n SECOND FROM (SELECT 200 * a.n + b.n AS n FROM d AS a, d AS b) AS numbers",
+        application.queue_id,
+    )
+    (status,) = await ran("status --json", variables=application.variables)
+    (edge,) = await application.sql("SELECT due_at FROM receiver_outbox WHERE operation_key = %s", str(LATEST))
+    assert (status.code, status.objects[0]["outbox_lost_at_least"]) == (1, LATEST // 1000 + 1)
+    assert status.objects[0]["outbox_not_compared_until"].startswith(edge["due_at"].isoformat())

@@ -444,6 +444,7 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
         (lambda: lane.run(round_of_the_relay, budget_s=30), 100),
         (people.summary, 7 * rows.MOST),
         (three_pages, 4 * rows.MOST),
+        (lambda: people.start_of_latest(100), 300),
     ):
         before = await reads()
         await work()

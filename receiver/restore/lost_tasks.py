@@ -1,0 +1,110 @@
+"""Find the tasks that Orbit has confirmed to the outbox and then lost, because its database went back.
+
+Such a task never runs. One whose result is stored has run, so Orbit is not asked for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.protocol.errors import ErrorCode
+from orbit.protocol.json.values import parse_time
+from orbit.sdk import HTTPError, InvalidRequest
+from receiver.outbox.rows import Listed
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from orbit.sdk import OrbitClient
+    from receiver.outbox.rows import Entry, Outbox
+
+LATEST: Final = 20_000
+"""`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
+COMPARE_S: Final = 20.0
+
+_TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver verify --platform"
+
+
+class MayNotAsk(Exception):
+    """The credential may not read tasks."""
+
+    def __init__(self) -> None:
+        super().__init__("tasks of the outbox have no result yet, and asking whether Orbit has them needs tasks:read")
+
+
+class LatestLost(NamedTuple):
+    """The lost tasks among those that were submitted last.
+
+    Rows that were submitted before `since` were not compared. `unfinished` is why not all the others were.
+    """
+
+    tasks: Listed = Listed()
+    since: datetime | None = None
+    unfinished: str | None = None
+
+
+async def latest_lost(
+    client: OrbitClient, outbox: Outbox, removed_until: Callable[[], Awaitable[str | None]]
+) -> LatestLost:
+    """Find lost tasks with bounded work. Raises OrbitError and NotCommitted. Safe to cancel."""
+    since = await outbox.start_of_latest(LATEST)
+    keys: list[str] = []
+    unfinished = None
+    try:
+        async with asyncio.timeout(COMPARE_S):
+            async for page in lost_tasks(client, outbox, removed_until, since):
+                keys += (one.key for one in page)
+    except MayNotAsk as error:
+        unfinished = str(error)
+    except TimeoutError:
+        unfinished = _TOO_SLOW
+    return LatestLost(await outbox.listed(keys) if keys else Listed(), since, unfinished)
+
+
+async def lost_tasks(
+    client: OrbitClient,
+    outbox: Outbox,
+    removed_until: Callable[[], Awaitable[str | None]],
+    since: datetime | None = None,
+) -> AsyncIterator[list[Entry]]:
+    """Yield pages of the submitted rows that have no stored result, and whose tasks Orbit does not have.
+
+    A task that Orbit's retention may have removed is not lost. Raises MayNotAsk, OrbitError and NotCommitted. Safe to
+    cancel.
+    """
+    async for entries in outbox.unanswered(since):
+        # The client joins these calls into a few requests.
+        known = await asyncio.gather(*(_in_orbit(client, one) for one in entries))
+        unknown = [one for one, has in zip(entries, known, strict=True) if not has]
+        # Asked afterwards, because retention goes on meanwhile.
+        if unknown and (until := await removed_until()):
+            removed = parse_time(until, "removed_until")
+            unknown = [one for one in unknown if not _may_be_removed(one, removed)]
+        yield unknown
+
+
+async def _in_orbit(client: OrbitClient, entry: Entry) -> bool:
+    try:
+        await client.get_task(entry.task_id or "")
+    except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back
+        return False
+    except HTTPError as error:
+        if error.code == ErrorCode.PERMISSION_DENIED:
+            raise MayNotAsk from error
+        if error.code != ErrorCode.NOT_FOUND:
+            raise
+        return False
+    return True
+
+
+def _may_be_removed(entry: Entry, removed_until: datetime) -> bool:
+    """Whether the task is old enough to have finished by this time.
+
+    A task is older than its row if a replay, or the application, has written a key that Orbit already had. So the
+    task's id counts too, whose first 12 digits are the time of its creation in milliseconds.
+    """
+    if entry.created_at.replace(tzinfo=UTC) <= removed_until:
+        return True
+    return entry.task_id is not None and entry.task_id[:12] <= f"{int(removed_until.timestamp() * 1000):012x}"
