@@ -71,6 +71,8 @@ class ConsumeSettings(Settings):
     handler_name: str = ""
     """`package.module:name` of the handler, or UNNAMED. It is empty without a handler."""
     auto_replay: bool | None = None
+    calls_at_once: int | None = None
+    """The concurrency of an app with `exactly_once` bodies, which must hold for these too."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
     """The limit on connections that a running receiver's events, page and replays share."""

@@ -189,6 +189,11 @@ class App(Router, WorkerRunner):
         """Name the function for the payloads that a worker hands back. Not for applications."""
         self._bodies[name, versions] = body
 
+    @property
+    def has_bodies(self) -> bool:
+        """Whether any task is `exactly_once`. Not for applications."""
+        return bool(self._bodies)
+
     def _function_for(self, event: Event) -> Function | None:
         """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
         if (versions := exactly_once.versions_in(event)) is None:

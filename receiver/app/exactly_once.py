@@ -32,7 +32,10 @@ OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100}
 
 NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one for its success; move on_success into it"
 
-_MARK: Final = "$exactly_once"
+CELERY: Final = "celery"
+"""The versions of every payload that is a message of Celery."""
+
+MARK: Final = "$exactly_once"
 """It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""
 _LIMITS: Final = Limits()
 
@@ -46,12 +49,12 @@ _decode: Final = msgspec.json.Decoder(_HandedBack).decode
 
 def hand_back(task_id: str, versions: str, payload: object) -> dict[str, object]:
     """Return the worker's result. With the task's id in it, no foreign data that a task returns can look like it."""
-    return {_MARK: f"{task_id} {versions}", "payload": payload}
+    return {MARK: f"{task_id} {versions}", "payload": payload}
 
 
 def versions_in(event: Event) -> str | None:
     """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
-    start = f'{{"{_MARK}":"{event.task_id} '
+    start = f'{{"{MARK}":"{event.task_id} '
     if event.result is None or not event.result.startswith(start):
         return None
     return event.result[len(start) : event.result.index('"', len(start))]

@@ -3,6 +3,8 @@
 transport    takes the messages that Celery publishes
 writing      finds the transaction for a message
 messages     a message as a task of Orbit, and back
+steps        recognises a step that Celery publishes again
+failures     what the exception of an exactly_once body means
 apps         finds Celery's app, and the App that runs its tasks
 tasks        gives that App a handler for each task, and functions for their results
 running      runs a message with Celery's tracer

@@ -19,19 +19,24 @@ from msgspec import Raw
 
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
-from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, key_for
+from receiver.celery import steps
+from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
 
 Message: TypeAlias = dict[str, Any]
 
-PAYLOAD_VERSION: Final = "celery"
+PAYLOAD_VERSION: Final = exactly_once.CELERY
 CARRIER: Final = "celery.other-queue"
 """The name of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
 ANNOUNCE: Final = "celery.announce"
 """The task that tells Celery of an end which its tracer has not seen."""
 
+MAPS: Final = ("celery.map", "celery.starmap")
+"""Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
+
 _ATTEMPTS: Final = 10
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
 
 class Submission(NamedTuple):
@@ -67,6 +72,30 @@ def is_exactly_once(task: Any) -> bool:
     return bool(getattr(task, "exactly_once", False))
 
 
+def body_in(celery: Any, message: Message) -> Any:
+    """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
+    task = celery.tasks.get(_called(message))
+    return task if is_exactly_once(task) else None
+
+
+def is_ordinary(celery: Any, message: Message) -> bool:
+    """Whether the task that a message calls is known, and is not `exactly_once`."""
+    return _called(message) in celery.tasks and body_in(celery, message) is None
+
+
+def _called(message: Message) -> str:
+    name = message["headers"]["task"]
+    if name in MAPS:
+        return str(_own_payload(message)[1].get("task", {}).get("task"))
+    return str(name)
+
+
+def message_in(payload: bytes) -> Message:
+    """Return the message that is a task's payload."""
+    message: Message = json.loads(payload)
+    return message
+
+
 def submission(celery: Any, message: Message) -> Submission:
     """Return the task for a message. Raises InvalidRequest."""
     headers, queue = message["headers"], message["queue"]
@@ -78,17 +107,38 @@ def submission(celery: Any, message: Message) -> Submission:
     options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
-    if is_exactly_once(task):
+    if has_body := body_in(celery, message) is not None:
         options |= exactly_once.OPTIONS
-    made = _task(None if own_queue else CARRIER, message, options, key_for(name_of(headers["task"])))
-    if is_exactly_once(task):
+    running = steps.RUNNING.get()
+    if running and running.is_successor(headers):
+        message = message | {steps.LINEAGE: running.lineage}
+    key = (running and running.key_of(_step_id(message), queue)) or key_for(name_of(headers["task"]))
+    made = _task(None if own_queue else CARRIER, message, options, key)
+    if has_body:
         exactly_once.check_fits(made.handler, PAYLOAD_VERSION, made.payload)
     return made
 
 
+def _step_id(message: Message) -> str:
+    """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
+    headers = message["headers"]
+    if headers["task"] == steps.UNLOCK and not headers.get("retries"):
+        return next(steps.ids_in(_own_payload(message)[0]), headers["id"])
+    return str(headers["id"])
+
+
 def announcement(message: Message, **end: object) -> Submission:
     """Return the task that tells Celery how the task of a message has ended."""
-    return _task(ANNOUNCE, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key_for(ANNOUNCE))
+    return _announcement(message, end, key_for(ANNOUNCE))
+
+
+def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
+    """Return the announcement for a result that is discarded. Whoever discards it, and how often, it is one task."""
+    return _announcement(message_in(payload), end, derived_key(f"discard of {event_id}"))
+
+
+def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
+    return _task(ANNOUNCE, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
 
 
 def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
@@ -111,11 +161,23 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
     common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
     if shared_name:
         labels["task"], common["version"] = name, version_of(message["queue"])
-    if isinstance(key, DerivedKey):  # ids, times and traces differ in a replay
-        arguments = received(message, [message["content-type"]]).payload[:2], message.get("end")
-        labels[DIGEST_LABEL] = hashlib.sha256(ascii(arguments).encode()).hexdigest()
+    if isinstance(key, DerivedKey):
+        labels[DIGEST_LABEL] = hashlib.sha256(_lasting_part(message).encode()).hexdigest()
     payload = Raw(json.dumps(message).encode())
     return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
+
+
+def _lasting_part(message: Message) -> str:
+    """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
+    end = message.get("end")
+    if message["headers"]["task"] == steps.UNLOCK or (end and "error" in end):
+        return ""  # the arguments of the first are ids, and the second only says that the task is given up
+    return _ADDRESS.sub(">", ascii((_own_payload(message)[:2], end)))
+
+
+def _own_payload(message: Message) -> Any:
+    """Return the arguments, keyword arguments and further steps of a message that is trusted, whatever its type."""
+    return received(message, [message["content-type"]]).payload
 
 
 def _priority(celery: Any, properties: Mapping[str, Any]) -> int:

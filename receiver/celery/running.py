@@ -7,6 +7,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from billiard.einfo import ExceptionInfo
@@ -14,7 +15,7 @@ from celery import signals, states
 from celery.app import trace
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
-from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, WorkerLostError
+from celery.exceptions import Ignore, SoftTimeLimitExceeded, WorkerLostError
 from celery.local import Proxy
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
@@ -26,11 +27,15 @@ from orbit.runtime.exceptions import class_name, portable_line
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery.messages import Message, received
+from receiver.celery import failures, steps
+from receiver.celery.messages import MAPS, Message, received
 from receiver.celery.writing import holding_successors
+from receiver.inbox.attempts import Retrying
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    from orbit.sdk.runner.handlers import TaskContext
 
 HOSTNAME: Final = default_nodename(None)
 GOES_ON: Final = {states.RETRY: "CELERY_RETRY", states.IGNORED: "CELERY_IGNORED"}
@@ -44,6 +49,7 @@ class Run:
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._requeue = task, False
+        self._inherited: str | None = message.get(steps.LINEAGE)
         try:
             got = received(message, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
@@ -67,13 +73,18 @@ class Run:
             raise Withdrawn("EXPIRED")
         signals.task_received.send(sender=None, request=self._request)
 
-    def execute(self) -> object:
+    def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_s = request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit
         request.on_accepted(os.getpid(), time.monotonic())
+        lineage = self._inherited or context.key or context.task_id
         try:
-            with holding_successors(self._context), time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded):
+            with (
+                steps.following(self._context, request.args, lineage=lineage, task_id=context.task_id),
+                holding_successors(self._context),
+                time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
+            ):
                 value, info, runtime, text = trace.trace_task(task, *self._arguments)
         except TimeLimitReached as error:
             request.on_timeout(False, self._hard_s)
@@ -88,28 +99,36 @@ class Run:
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
         raise DeclaredFailure(info.retval, retryable=self._requeue)
 
-    def execute_body(self, more: Mapping[str, object]) -> dict[str, str] | None:
-        """Run only the body, between `task_prerun` and `task_postrun`, and raise its exception.
+    def execute_body(self, called: Any, more: Mapping[str, object], attempt: int) -> dict[str, str] | None:
+        """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
 
-        Return the `end` for `announce`, or None if the body has raised Ignore.
+        The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
+        `end` for `announce`, or None if the body has raised Ignore.
         """
+        task = self._task
+        self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
+        function = partial(_map, task, partial(called, **more)) if task.name in MAPS else partial(task, **more)
 
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
-                self._task.before_start(*self._arguments[:3])
-                value = self._task(*args, **kwargs, **more)
+                task.before_start(*self._arguments[:3])
+                value = function(*args, **kwargs)
             except Exception as error:  # noqa: BLE001 - raised below
-                raise _Ended(None, error) from None
+                answer = failures.answer_to(error, task, delivered=attempt > 0)
+                if isinstance(answer, Retrying):  # for `on_retry` and its signal; a stored state would be rolled back
+                    trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
+                raise _Ended(None, answer) from None
             raise _Ended(value, None)
 
-        try:
-            self._trace(body, eager=True)
-        except _Ended as ended:
-            value, error = ended.args
-        if isinstance(error, Ignore):
-            return None
-        if error is not None:
-            raise (error.exc if isinstance(error, Retry) and isinstance(error.exc, Exception) else error)
+        with holding_successors(self._context):  # an exception drops them, and so the message of a retry
+            try:
+                self._trace(body, eager=True)
+            except _Ended as ended:
+                value, error = ended.args
+            if isinstance(error, Ignore):
+                return None
+            if error is not None:
+                raise error
         try:
             kind, encoding, data = serialization.dumps(value, self._task.app.conf.result_serializer)
         except EncodeError:
@@ -128,6 +147,8 @@ class Run:
             self._trace(lambda *_, **__: value)
         elif self._stores and task.AsyncResult(request.id).ready():
             return  # only the worker's report was lost, or a person's retry was quicker
+        elif "error" in end:
+            self._trace(partial(_raise, failures.error_in(end, task)), propagate=False)
         elif end["state"] == "CANCELLED":
             revoked.add(request.id)
             with suppress(Withdrawn):
@@ -147,11 +168,22 @@ class Run:
     def _stores(self) -> bool:
         return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
 
-    def _trace(self, function: Callable[..., object], *, eager: bool = False) -> None:
+    def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         task = _StandIn(self._task, function)
-        trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app, eager=eager, propagate=True)(
+        trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app, eager=eager, propagate=propagate)(
             *self._arguments
         )
+
+
+def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
+    """Do the work of one of `MAPS`, whose own code could not pass `tx`. The keywords are those of its message."""
+    if mapping.name == "celery.map":
+        return [function(item) for item in it]
+    return [function(*item) for item in it]
+
+
+def _raise(error: Exception, /, *_: object, **__: object) -> NoReturn:
+    raise error
 
 
 class _Ended(BaseException):

@@ -26,8 +26,10 @@ from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.messages import (
     ANNOUNCE,
     CARRIER,
+    MAPS,
     PAYLOAD_VERSION,
     announcement,
+    body_in,
     is_exactly_once,
     name_of,
     queue_of,
@@ -36,7 +38,8 @@ from receiver.celery.running import GOES_ON, HOSTNAME, TOLD, Run
 from receiver.celery.transport import Transport
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
-from receiver.handler.router import STATES, Router
+from receiver.handler.router import STATES, NoRoute, Router
+from receiver.inbox.attempts import attempt_of
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of, task_in
 from receiver.outbox.statement import statement_of
@@ -72,7 +75,6 @@ class Tasks:
             raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
         trace.setup_worker_optimizations(self._celery, HOSTNAME)
         app.on(CARRIER)(self._pass_on)
-        app.add_body(CARRIER, PAYLOAD_VERSION, Function(self._pass_on))
 
     def add_new(self) -> None:
         """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
@@ -97,7 +99,9 @@ class Tasks:
         self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue_of(self._celery, task.name))
         self._app.on(name, state=_FAILURES)(self._failed)
         if is_exactly_once(task):
-            self._app.add_body(name, PAYLOAD_VERSION, Function(self._run_body))
+            self._app.add_body(CARRIER, PAYLOAD_VERSION, Function(self._pass_on))
+            for caller in (name, *MAPS):
+                self._app.add_body(caller, PAYLOAD_VERSION, Function(self._run_body))
 
     def _attach(self, task: Any, success: bool, function: Any) -> None:
         if not success:
@@ -118,9 +122,9 @@ class Tasks:
         task = self._task_of(message)
         run = Run(task, message, redelivered=context.attempt_number > 1)
         run.receive()
-        if is_exactly_once(task):
+        if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
             return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload)
-        value = run.execute()
+        value = run.execute(context)
         if task.name in self._keeps_value:
             return value
         with suppress(Unfit, TooLarge):  # Celery allows any value, and nothing here needs it
@@ -130,8 +134,11 @@ class Tasks:
 
     def _run_body(self, tx: SyncTransaction, event: Event) -> None:
         message = json.loads(exactly_once.payload_in(event))
-        task = self._task_of(message)
-        if end := Run(task, message).execute_body({"tx": tx} if exactly_once.takes_tx(task.run) else {}):
+        run = Run(self._task_of(message), message)
+        if (called := body_in(self._celery, message)) is None:
+            raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
+        more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
+        if end := run.execute_body(called, more, attempt_of(event.event_id)):
             writing.write(announcement(message, **end))
 
     def _announce(self, payload: Raw, context: TaskContext) -> None:

@@ -21,6 +21,7 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
 from receiver.celery import transactional
+from receiver.celery.messages import is_exactly_once
 
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
@@ -122,6 +123,8 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
     timed = conf.task_time_limit or conf.task_soft_time_limit
     if not forks and (timed or any(one.time_limit or one.soft_time_limit for one in tasks)):
         yield "time limits", "they need the prefork pool, or --processes"
+    if bodies := sorted(one.name for one in tasks if is_exactly_once(one) and (one.time_limit or one.soft_time_limit)):
+        yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
     if celery.steps["worker"] or celery.steps["consumer"]:
         yield "bootsteps", "use the signals worker_ready and worker_shutdown"
     if conf.worker_direct:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -29,15 +30,17 @@ from orbit.sdk import (
 )
 from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer
+from receiver.app.definition import App
 from receiver.commands.errors import sentence
 from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
-from receiver.commands.run import FAILURE, fail, say, with_settings
+from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
+from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import KEPT, Refusal, different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
@@ -104,6 +107,29 @@ async def retry(
 ) -> None:
     """Store the chosen events, and have Orbit send them again to be acknowledged."""
     _either(delivery_ids, everything, "--all")
+    await _store(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
+
+
+@with_settings(load_consume)
+async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
+    """Store the chosen events with an ordinary task in the place of their bodies."""
+    _either(delivery_ids, everything, "--all")
+    if not isinstance(app := settings.handler, App):
+        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", USAGE)
+    if everything:
+        async with open_tables(settings) as (_, rows):
+            delivery_ids = await resubmission.waiting(app, rows)
+        if not delivery_ids:
+            say("no result waits for a task that has lost exactly_once; remove the option first")
+            return
+    resubmitting = dataclasses.replace(settings, handler=resubmission.handler_for(app))
+    await _store(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
+
+
+async def _store(
+    settings: ConsumeSettings, delivery_ids: Sequence[str], *, include_discarded: bool, as_json: bool
+) -> None:
+    """Store these events of the quarantine, or all that are open if none is named."""
     configure_logging("ERROR")
     out = Printer(as_json, one_by_one=True)
     stored = set()
@@ -319,7 +345,8 @@ async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, st
         applied = await apply_again(store, rows, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain(error if isinstance(error, EventRefused) else error.failure)
-        todo = "; repair the function" if isinstance(error, HandlerFailed) else ""
+        is_defect = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
+        todo = "; repair the function" if is_defect else ""
         return {"outcome": error.outcome, "reason": reason + todo}
     return {"outcome": "unknown", "reason": _unknown(delivery_id)} if applied is None else {"outcome": applied.outcome}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
@@ -89,6 +90,8 @@ def work(
         worker_of(app).fork()  # now, before the receiver has threads and connections
     except InvalidConfiguration as error:
         fail(str(error), USAGE)
+    if app.has_bodies:
+        settings = dataclasses.replace(settings, calls_at_once=app.concurrency)
     collect_less_often()
     warn_of_exposure(settings.dsn)
     if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, celery=celery)):

@@ -14,6 +14,7 @@ from orbit.runtime.logs import get_logger, log_each
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
     REPAIR_HANDLER,
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
     from orbit.sdk import Delivery, InvalidDelivery
     from orbit.sdk.events.handling import End
+    from receiver.consume.own_retries import OwnRetries
     from receiver.inbox.queue import FinalDecision, InboxQueue
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import Keep
@@ -48,8 +50,11 @@ class DeliveryHandler:
     `keep` is called for each event that was not stored, so that it gets into the quarantine if it belongs there.
     """
 
-    def __init__(self, queue: InboxQueue, tally: Tally, keep: Keep, *, name: str, subscription_id: str) -> None:
+    def __init__(
+        self, queue: InboxQueue, tally: Tally, keep: Keep, *, own_retries: OwnRetries, name: str, subscription_id: str
+    ) -> None:
         self._queue = queue
+        self._own_retries = own_retries
         self._tally = tally
         self._keep = keep
         self._name = name
@@ -74,6 +79,7 @@ class DeliveryHandler:
             )
             for position, one in enumerate(deliveries)
         }
+        given_up: list[str] = []
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
@@ -86,14 +92,16 @@ class DeliveryHandler:
                         report_stored(self._tally, decision, entries, begun)
                         end(those, None)
                         continue
-                    for delivery, entry in zip(those, entries, strict=True):
-                        self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
-                        if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
-                            # A failure is not new if another event was applied meanwhile. Failing events are tried
-                            # last, so they fail in a row even if the handler works for all others.
-                            new = entry.epoch == 1 and self._tally.last_applied == applied
-                            self._tally.handler_failed(decision.error.cause, new=new)
+                    if (answer := _own_answer(decision)) is not None:
+                        (delivery,) = those  # a call is for one event, and no two decisions share its exception
+                        ending = await self._own_retries.ending(delivery, answer)
+                        if ending.cause == DISCARDED:
+                            given_up.append(delivery.delivery_id)
+                        end(those, ending)
+                        continue
+                    self._report_failures(those, entries, decision, none_applied=self._tally.last_applied == applied)
                     end(those, _ending(decision))
+            await self._own_retries.discard(given_up)
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
                 outcome = Outcome.UNCONFIRMED if entry.unconfirmed else Outcome.UNAVAILABLE
@@ -116,6 +124,16 @@ class DeliveryHandler:
         )
         self._keep(delivery.delivery_id, delivery.text, Outcome.INVALID, delivery.error)
         raise RetryLater(retry_delay(delivery.attempt), cause=Outcome.INVALID.value)
+
+    def _report_failures(
+        self, deliveries: Sequence[Delivery], entries: Sequence[Entry], decision: Release | Pause, *, none_applied: bool
+    ) -> None:
+        for delivery, entry in zip(deliveries, entries, strict=True):
+            self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
+            if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
+                # A failure is not new if another event was applied meanwhile. Failing events are tried last, so they
+                # fail in a row even if the handler works for all others.
+                self._tally.handler_failed(decision.error.cause, new=entry.epoch == 1 and none_applied)
 
     def _report_not_stored(self, delivery_id: str, budget: int, entry: Entry, decision: Release | Pause) -> None:
         error, paused = decision.error, isinstance(decision, Pause)
@@ -175,6 +193,12 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
     for one in entries:
         tally.stored(one.event, decision.applied, begun)
     _report(tally, decision.applied.outcome, entries)
+
+
+def _own_answer(decision: Release | Pause) -> Retrying | GivingUp | None:
+    """Return the exception of a function that has decided by its own rules what follows."""
+    error = decision.error.error if isinstance(decision.error, HandlerFailed) else None
+    return error if isinstance(error, Retrying | GivingUp) else None
 
 
 def _ending(decision: Release | Pause) -> Exception:

@@ -23,6 +23,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import OrbitError
 from receiver.consume.deliveries import report_stored
 from receiver.inbox.access import if_migrated
+from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute
 from receiver.inbox.queue import Entry
@@ -71,7 +72,14 @@ class EarlyRetry:
         An error of Orbit is ignored, because `run` notices a repair too.
         """
         with suppress(OrbitError):
-            await self._make_due(None)
+            failures = await self._client.list_failures(self._subscription_id)
+            causes = [one.cause for one in failures.causes if one.waiting]
+            if RETRYING not in causes:
+                await self._make_due(None)
+                return
+            for cause in causes:  # a task's own countdown has nothing to do with a repair
+                if cause != RETRYING:
+                    await self._make_due(cause)
 
     async def run(self) -> Never:
         """Retry until cancelled. Safe to cancel."""
@@ -132,7 +140,8 @@ class EarlyRetry:
     async def _round(self) -> bool:
         """Try one event of each cause. Return whether any were waiting."""
         failures = await unless_older(self._client.list_failures(self._subscription_id))
-        groups = [one for one in failures.causes if one.waiting and one.cause != DISCARDED] if failures else []
+        causes_now = failures.causes if failures else []
+        groups = [one for one in causes_now if one.waiting and one.cause not in {DISCARDED, RETRYING}]
         if not groups or self._queue.health.outage:
             return bool(groups)
         if not (await self._client.get_subscription(self._subscription_id)).enabled:

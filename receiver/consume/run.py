@@ -21,6 +21,7 @@ from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
+from receiver.consume.own_retries import OwnRetries
 from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
@@ -113,13 +114,19 @@ async def consume(
         probe = Probe(probing, **admission.for_store)
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
-        queue = InboxQueue(store, transactions, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
+        at_once = min(transactions, settings.calls_at_once or transactions)
+        queue = InboxQueue(store, at_once, draining=shutdown.drain, find_discarded=quarantine.discarded_among)
         await stack.enter_async_context(queue)
         keeper = Keeper(Quarantine(keeping, **settings.scope))
         await stack.enter_async_context(keeper.running())
         tally = Tally()
         handler = DeliveryHandler(
-            queue, tally, keeper.keep, name=settings.consumer_name, subscription_id=settings.subscription_id
+            queue,
+            tally,
+            keeper.keep,
+            own_retries=OwnRetries(client, quarantine),
+            name=settings.consumer_name,
+            subscription_id=settings.subscription_id,
         )
         consumer = EventConsumer(
             client,

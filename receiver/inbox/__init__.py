@@ -5,6 +5,7 @@ decision                    no I/O: what becomes of an event after a try
 health                      whether the database works, and which COMMITs got no answer
 store, calls                the transaction, and the calls of the handler in it
 outcome, record             no I/O: the possible outcomes, and the rows of an event
+attempts                    for a function with its own rules for retries: its attempt, and its answers
 cause                       no I/O: the format in which Orbit keeps why an event has failed
 schema, statements          all tables of the receiver, and the SQL of the transaction
 event_sql, view_sql         all other SQL of the inbox and of the views, which `access` runs

@@ -27,6 +27,7 @@ from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, 
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import log_each
+from receiver.inbox.attempts import ATTEMPTS
 from receiver.inbox.calls import Calls, Pace, refusal
 from receiver.inbox.decision import (
     LARGEST_GROUP,
@@ -251,6 +252,7 @@ class InboxQueue:
 
     async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:
         events = [one.event for one in group]
+        ATTEMPTS.set({one.event.event_id: one.attempt for one in group})  # this coroutine has a task of its own
         discarded: set[str] = set()
         # Without a handler, the first delivery of an event skips this query: storing it changes none of the user's
         # rows.

@@ -13,6 +13,7 @@ from msgspec import UNSET
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
+from receiver.inbox.attempts import RETRYING
 from receiver.restore.deliveries import PAGE, deliveries_in
 from receiver.setup.binding import unless_older
 
@@ -80,10 +81,11 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         async with asyncio.timeout(DISCARDS_S):
             discarded = await quarantine.discarded_among([one.event_id for one in (*waiting, *expired) if one.epoch])
     given_up = Counter(cause_of(one, discarded) for one in expired)
-    failing = given_up + Counter({group.cause: group.waiting for group in failures.causes} if failures else {})
+    failed = [group for group in failures.causes if group.cause != RETRYING] if failures else []
+    failing = given_up + Counter({group.cause: group.waiting for group in failed})
     for one in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
         if one.event_id in discarded:
-            failing.subtract([one.cause] if one.cause else [])
+            failing.subtract([one.cause] if one.cause and one.cause != RETRYING else [])
             failing[DISCARDED] += 1
     uncounted = "Orbit has stopped counting" if failures and failures.capped else None
     return Backlog(
@@ -91,7 +93,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         window=subscription.window,
         deliveries={state: len(page.deliveries) for state, page in first.items()}
         | {DeliveryState.EXPIRED: len(expired)},
-        behind_s=max((_age_s(one.created_at) for one in waiting), default=0.0),
+        behind_s=max((_age_s(one.created_at) for one in waiting if one.cause != RETRYING), default=0.0),
         overdue_s=max(map(_overdue_s, waiting), default=0.0),
         again=[one.event_id for one in waiting if one.attempts >= AGAIN and not cause_of(one, discarded)],
         failing=+failing,

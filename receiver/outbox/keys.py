@@ -41,7 +41,11 @@ def key_for(name: str) -> str:
             " would run again; give each a key that follows from its event"
         )
     # Stored keys depend on this text, so it may never change.
-    text = f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.numbers[name])}"
+    return derived_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.numbers[name])}")
+
+
+def derived_key(text: str) -> DerivedKey:
+    """Return the key that follows from a text."""
     return DerivedKey(_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
 
 

@@ -4,6 +4,8 @@ refusal                     no I/O: what is kept about a refused event
 rows                        the table: add, list, read and discard
 keeper                      writes refused events in the background of `receiver consume`
 retry                       applies a kept event again, as if it had just arrived
+resubmission                stores a kept event with an ordinary task in the place of its exactly_once body
+notice                      no I/O: the task that tells Celery of a discard
 
 Nothing here decides about an acknowledgement. A refused event stays refused, whether it could be kept or not.
 """

@@ -9,19 +9,25 @@ Such rows can be many, so the queries skip them with the indexes `by_state` and 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from orbit.mysql.statement import Statement
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from receiver.app import exactly_once
 from receiver.inbox import view_sql
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
+from receiver.outbox.activity import note_write
+from receiver.quarantine.notice import named_insert, notice_of
 from receiver.quarantine.refusal import names_in
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -93,6 +99,8 @@ _DISCARD: Final = sql(
     "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
+_BODY_MARK: Final = f'"{exactly_once.MARK}":'
+_BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 _STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
 _ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
@@ -226,9 +234,26 @@ class Quarantine:
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(OPEN_IDS, self._scope), budget_s=budget_s)}
 
     async def discard(self, *delivery_ids: str) -> None:
-        """Mark events as not needed."""
-        if delivery_ids:
-            await self._change(_DISCARD, ids=list(delivery_ids))
+        """Mark events as not needed. If one is for a body of Celery, announce its failure."""
+        if not delivery_ids:
+            return
+        for (delivery_id,) in await self._fetch(_BODIES, ids=list(delivery_ids), mark=_BODY_MARK):
+            if (found := await self.read(delivery_id)) is not None:  # one by one, because events can be large
+                with suppress(InvalidJSON, InvalidValue):
+                    await self.give_up(delivery_id, Event.parse(found[1].encode()))
+        await self._change(_DISCARD, ids=list(delivery_ids))
+
+    async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
+        """Discard an event, and write its `notice_of` in the same transaction."""
+        notice = notice_of(event, end)
+
+        async def work(tx: Transaction) -> None:
+            await tx.execute(_DISCARD, {**self._scope, "ids": [delivery_id]})
+            if notice is not None:
+                await tx.execute(named_insert(notice), notice)
+
+        await self._lane.run(work, budget_s=CALL_S)
+        note_write()
 
     async def accept(self, delivery_id: str, sha256: str) -> None:
         """Replace an entry's digest with the digest of the event in the inbox, so that the entry counts as stored.

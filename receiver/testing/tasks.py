@@ -28,12 +28,16 @@ from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
 from receiver.handler.function import as_handler
 from receiver.inbox.access import Rows, sql
+from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
 from receiver.outbox.request import task_in
+from receiver.quarantine.notice import named_insert, notice_of
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from orbit.protocol.events.event import Event
     from orbit.sdk import SubmitTask
     from orbit.sdk.runner.handlers import RegisteredHandler
@@ -41,6 +45,8 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
 
 _LIMITS: Final = Limits()
+_DELIVERIES: Final = 1000
+"""A task may retry without end, but a test must end."""
 _WAITING: Final = sql(
     "SELECT operation_key, queue_id, request FROM receiver_outbox WHERE state = 'waiting'"
     " ORDER BY due_at, operation_key LIMIT 100000"
@@ -82,8 +88,28 @@ async def run_tasks(
                 ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
                 about = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
-                await apply(app, events[-1], dsn=dsn, name=name or receiver_name())
+                store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
+                await (store() if raise_errors else _deliver(lane, events[-1], store))
     return events
+
+
+async def _deliver(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
+    """Store an event as often as its function asks for, and announce the failure if that gives up."""
+    for attempt in range(1, _DELIVERIES + 1):
+        token = ATTEMPTS.set({event.event_id: attempt})
+        try:
+            await store()
+        except Retrying:
+            continue
+        except GivingUp as answer:
+            notice = notice_of(event, answer.end)
+            assert notice is not None
+            insert = partial(Transaction.execute, statement=named_insert(notice), parameters=notice)
+            await lane.run(insert, budget_s=CALL_S)
+        finally:
+            ATTEMPTS.reset(token)
+        return
+    raise TaskFailed(f"{event.handler} still asks for a retry after {_DELIVERIES} tries")
 
 
 def run_tasks_sync(

@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater, Unavailable
 from receiver.consume.deliveries import DeliveryHandler
+from receiver.consume.own_retries import OwnRetries
 from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome, VersionConflict
 from receiver.inbox.queue import InboxQueue
 from receiver.observe.tally import Tally
@@ -28,7 +29,12 @@ class Rig:
             drain.set()
         self.queue = InboxQueue(self.script, draining=drain)
         self.handler = DeliveryHandler(
-            self.queue, self.tally, lambda *kept: self.kept.append(kept[2]), name="n", subscription_id="s"
+            self.queue,
+            self.tally,
+            lambda *kept: self.kept.append(kept[2]),
+            own_retries=OwnRetries(None, None),
+            name="n",
+            subscription_id="s",
         )
 
     async def handle(self, event=None, **changes):

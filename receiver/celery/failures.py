@@ -1,0 +1,85 @@
+"""What the exception of an `exactly_once` body means by Celery's rules, and how it travels to its announcement."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from celery import Task
+from celery.exceptions import Reject, Retry
+from celery.utils.serialization import ensure_serializable
+from celery.utils.time import maybe_make_aware
+from kombu.utils import json
+
+from receiver.handler.guard import NotAllowed
+from receiver.inbox.attempts import GivingUp, Retrying
+
+_TEXT_MOST: Final = 4000
+_OTHER_ARGUMENTS: Final = (
+    "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"
+)
+
+
+class Discarded(Exception):
+    """A person has discarded the result for which an `exactly_once` body would have run."""
+
+
+def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
+    """Return what the receiver gets for a body's exception. Call it while the task has its request.
+
+    An exception for which the task has no rule stays as it is, so that the result waits for a repair. So does every
+    exception unless the result is `delivered`, because only a delivery counts tries.
+    """
+    if not isinstance(error, Retry):
+        return GivingUp(error, end_of(error)) if delivered and _is_final(error, task) else error
+    if error.sig is not None and not _has_arguments_of(error.sig, task.request):
+        return NotAllowed(_OTHER_ARGUMENTS)
+    reason = error.exc if isinstance(error.exc, Exception) else error
+    return Retrying(reason, _delay_s(error.when, task)) if delivered else reason
+
+
+def _has_arguments_of(signature: Any, request: Any) -> bool:
+    return (tuple(signature.args), signature.kwargs) == (tuple(request.args), request.kwargs)
+
+
+def _delay_s(when: float | datetime | None, task: Any) -> float:
+    if isinstance(when, datetime):
+        return float((maybe_make_aware(when, task.app.timezone) - datetime.now(UTC)).total_seconds())
+    return float(when or 0)
+
+
+def _is_final(error: Exception, task: Any) -> bool:
+    """Whether the task has declared that this exception ends it."""
+    if isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ()))):
+        return True
+    # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It raises Reject
+    # if it cannot send, and it also raises for another task that the body has called as a function.
+    return not isinstance(error, Reject) and any(
+        frame.f_code is Task.retry.__code__ and frame.f_locals["self"].name == task.name
+        for frame, _ in traceback.walk_tb(error.__traceback__)
+    )
+
+
+def end_of(error: Exception) -> dict[str, object]:
+    """Return the `end` that announces a failure. It has the exception in the form of Celery's result backends."""
+    args = ensure_serializable(error.args, json.dumps)
+    if len(json.dumps(args)) > _TEXT_MOST:
+        args = (str(error)[:_TEXT_MOST],)
+    kind = type(error)
+    exception = {"exc_type": kind.__qualname__, "exc_module": kind.__module__, "exc_message": args}
+    where = "".join(traceback.format_tb(error.__traceback__))[-_TEXT_MOST:]
+    # As text within the text, because a task's payload may not have every string that an exception can have.
+    described = json.dumps({"exception": exception, "traceback": where})
+    # A worker of 0.5.0 only knows `state` and `code`, and reports a WorkerLostError with them.
+    return {"state": "FAILED", "code": "TASK_RAISED", "error": described}
+
+
+def error_in(end: Mapping[str, str], task: Any) -> Exception:
+    """Return the exception that `end_of` has described."""
+    described = json.loads(end["error"])
+    error: Exception = task.backend.exception_to_python(described["exception"])
+    if described["traceback"]:
+        error.add_note(f"The body raised it here:\n{described['traceback']}")
+    return error

@@ -1,0 +1,108 @@
+"""Recognise a step that Celery publishes again, so that it stays one task. No I/O.
+
+A task that runs twice, as after a crash with `acks_late`, publishes the next step of its chain twice. Celery's id alone
+cannot be that step's key, because an application may use an id again, and expects another run. So the key follows from
+the id and from the *lineage*: the key of the task whose message has foretold the step. A retry or a replacement takes
+over the steps of its task, and with them the lineage.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from receiver.outbox.keys import DerivedKey, derived_key
+
+UNLOCK: Final = "celery.chord_unlock"
+"""Celery's task that waits for a chord if the backend cannot count. Its second argument is the chord's callback."""
+
+LINEAGE: Final = "lineage"
+"""The member of a stored message that has an inherited lineage."""
+
+_NESTING: Final = "replaced_task_nesting"
+_LINKS: Final = ("callbacks", "errbacks")
+
+
+@dataclass(slots=True)
+class Steps:
+    """What one run of a task may publish again in another run. `task_id` is Orbit's."""
+
+    request: Mapping[str, Any]
+    lineage: str
+    task_id: str
+    foretold: frozenset[str]
+    published: Counter[tuple[str, str]] = field(default_factory=Counter)
+
+    def is_successor(self, headers: Mapping[str, Any]) -> bool:
+        """Whether a message is the retry of the running task, or a part of its replacement."""
+        deeper = (headers.get(_NESTING) or 0) > (self.request.get(_NESTING) or 0)
+        return deeper or headers["id"] == self.request["id"]
+
+    def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
+        """Return the key for a message, or None if the application has sent it of its own accord."""
+        if step_id == self.request["id"]:
+            # Not the lineage, because all retries of a task share that and the id.
+            source = f"successor of {self.task_id}"
+        elif step_id in self.foretold:
+            source = f"step of {self.lineage}"
+        else:
+            return None
+        self.published[step_id, queue] += 1
+        # Stored keys depend on this text, so it may never change.
+        return derived_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
+
+
+RUNNING: Final[ContextVar[Steps | None]] = ContextVar("receiver_celery_steps", default=None)
+
+
+@contextmanager
+def following(request: Mapping[str, Any], args: object, *, lineage: str, task_id: str) -> Iterator[None]:
+    """Note the steps of a request while its task runs. Its links get ids here, if they have none."""
+    for kind in _LINKS:
+        for number, link in enumerate(request.get(kind) or ()):
+            _give_ids(link, f"{lineage}/{kind}/{number}")
+    foretelling = [request.get(kind) for kind in ("chain", "chord", *_LINKS)]
+    if request["task"] == UNLOCK:
+        foretelling.append(args)
+    token = RUNNING.set(Steps(request, lineage, task_id, frozenset(ids_in(foretelling))))
+    try:
+        yield
+    finally:
+        RUNNING.reset(token)
+
+
+def ids_in(value: object) -> Iterator[str]:
+    """Yield the ids of all signatures in a value, each before those that it contains."""
+    if isinstance(value, dict):
+        options = value.get("options")
+        if isinstance(options, dict) and isinstance(options.get("task_id"), str):
+            yield options["task_id"]
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for one in value:
+            yield from ids_in(one)
+
+
+def _give_ids(signature: Any, place: str) -> None:
+    """Celery chooses the id of a link only when it publishes it, and so another one each time.
+
+    A link that is or becomes a chord keeps that. If a crash cut its first publication short, members of two
+    publications would count for different groups, and neither would ever be complete.
+    """
+    if not isinstance(signature, dict):
+        return
+    if _is_plain(signature):
+        options = signature.setdefault("options", {})
+        options["task_id"] = options.get("task_id") or str(uuid.uuid5(uuid.NAMESPACE_URL, place))
+    elif signature["subtask_type"] in {"chain", "group"} and all(map(_is_plain, signature["kwargs"]["tasks"])):
+        for number, member in enumerate(signature["kwargs"]["tasks"]):
+            _give_ids(member, f"{place}/{number}")
+
+
+def _is_plain(signature: Mapping[str, Any]) -> bool:
+    return not signature.get("subtask_type")

@@ -1,0 +1,86 @@
+"""Do what a function with its own rules for retries has asked for; see `receiver.inbox.attempts`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DatabaseError
+from orbit.protocol.errors import ErrorCode
+from orbit.runtime.logs import get_logger
+from orbit.sdk import HTTPError, OrbitError, new_operation_key
+from orbit.sdk.events.handling import NeverAtOnce
+from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
+from receiver.inbox.decision import retry_delay
+from receiver.inbox.outcome import HandlerFailed, Outcome
+from receiver.observe.backlog import DISCARDED
+from receiver.quarantine.refusal import Refusal
+
+if TYPE_CHECKING:
+    from orbit.sdk import Delivery, OrbitClient
+    from receiver.quarantine.rows import Quarantine
+
+_GRANTED: Final = 10
+_UNTIL_DISCARD_S: Final = 60
+"""Orbit only discards a delivery while it waits after a release."""
+_DISCARD_AFTER_S: Final = (0.05, 0.25, 1, 2)
+
+_log: Final = get_logger(__name__)
+
+
+class OwnRetries:
+    """All methods are safe to cancel and raise nothing: what they leave undone, the next delivery or `status` shows."""
+
+    def __init__(self, client: OrbitClient, quarantine: Quarantine) -> None:
+        self._client = client
+        self._quarantine = quarantine
+
+    async def ending(self, delivery: Delivery, answer: Retrying | GivingUp) -> NeverAtOnce:
+        """Prepare the release of a delivery, and return the exception that tells the SDK to release it."""
+        event, error = delivery.event, answer.error
+        failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, "the task has given up", error)
+        about = {"event_id": event.event_id, "key": event.key, "handler": event.handler, "attempt": delivery.attempt}
+        if isinstance(answer, Retrying):
+            _log.info("task will be tried again", **about, delay_s=answer.delay_s, reason=failure.signature)
+            await self._make_room(delivery)
+            return NeverAtOnce(answer.delay_s, cause=RETRYING)
+        try:
+            refused = Refusal.of(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
+            await self._quarantine.keep(refused, even_if_full=True)
+            await self._quarantine.give_up(delivery.delivery_id, event, answer.end)
+        except DatabaseError as problem:
+            _log.warning("failure of a task not recorded", **about, reason=str(problem))
+            return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
+        _log.error("task has failed for good", **about, reason=failure.signature, **details(error))
+        return NeverAtOnce(_UNTIL_DISCARD_S, cause=DISCARDED)
+
+    async def _make_room(self, delivery: Delivery) -> None:
+        """The task may have more tries than the subscription has attempts."""
+        if delivery.attempt < delivery.attempt_budget:
+            return
+        try:
+            await self._client.grant(new_operation_key(), delivery.delivery_id, _GRANTED)
+        except OrbitError as error:
+            _log.warning("no more attempts granted", delivery_id=delivery.delivery_id, reason=str(error))
+
+    async def discard(self, delivery_ids: Sequence[str]) -> None:
+        """Discard released deliveries in Orbit too, because only that outlasts a restore of the receiver's database."""
+        for delivery_id in delivery_ids:
+            try:
+                await self._discard_when_released(delivery_id)
+            except OrbitError as error:
+                _log.warning("delivery not discarded in Orbit", delivery_id=delivery_id, reason=str(error))
+
+    async def _discard_when_released(self, delivery_id: str) -> None:
+        """The release goes over the consumer's socket, and nothing says when Orbit has committed it."""
+        for pause_s in _DISCARD_AFTER_S:
+            await asyncio.sleep(pause_s)
+            try:
+                await self._client.discard_delivery(delivery_id)
+            except HTTPError as error:
+                if error.code != ErrorCode.STATE_CONFLICT or pause_s == _DISCARD_AFTER_S[-1]:
+                    raise
+            else:
+                return

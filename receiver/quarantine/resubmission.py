@@ -1,0 +1,76 @@
+"""Turn a result that waits for an `exactly_once` body into an ordinary task.
+
+The result is stored as any other, with a handler that submits the task. So the inbox decides between this and a process
+that still has the body: only one of them commits.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from receiver.app import exactly_once
+from receiver.handler.guard import NotAllowed
+from receiver.outbox.insert import by_payload
+from receiver.outbox.request import row_of
+from receiver.outbox.statement import statement_of
+from receiver.quarantine.rows import MOST
+
+if TYPE_CHECKING:
+    from receiver.app.definition import App
+    from receiver.app.task import Task
+    from receiver.handler.transaction import OnResult, Transaction
+    from receiver.inbox.outcome import HandlerFailed
+    from receiver.quarantine.rows import Quarantine
+
+_REFUSAL: Final = "this is no result of an exactly_once task that the app now defines without that option"
+
+
+def handler_for(app: App) -> OnResult:
+    """Return the handler that submits the tasks. It refuses a result for which `is_ready` is false."""
+
+    async def resubmit(tx: Transaction, event: Event) -> None:
+        if not is_ready(app, event):
+            raise NotAllowed(_REFUSAL)
+        payload = exactly_once.payload_in(event)
+        if (task := _task_of(app, event)) is not None:
+            await tx.execute(task.statement(task.handler.read(payload)))
+            return
+        from receiver.celery import messages  # noqa: PLC0415 - Celery is optional
+
+        made = messages.submission(app.celery, messages.message_in(payload))
+        await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
+
+    return resubmit
+
+
+def is_refusal(failure: HandlerFailed) -> bool:
+    """Whether that handler has refused a result."""
+    return failure.reason == _REFUSAL
+
+
+async def waiting(app: App, quarantine: Quarantine) -> list[str]:
+    """Return the open deliveries that are ready, oldest first. Raises NotCommitted. Safe to cancel."""
+    ready = []
+    for entry in reversed(await quarantine.waiting(2 * MOST)):
+        with suppress(InvalidJSON, InvalidValue):
+            if (found := await quarantine.read(entry.delivery_id)) and is_ready(app, Event.parse(found[1].encode())):
+                ready.append(entry.delivery_id)
+    return ready
+
+
+def is_ready(app: App, event: Event) -> bool:
+    """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
+    if exactly_once.versions_in(event) == exactly_once.CELERY and app.celery is not None:
+        from receiver.celery import messages  # noqa: PLC0415 - Celery is optional
+
+        return messages.is_ordinary(app.celery, messages.message_in(exactly_once.payload_in(event)))
+    task = _task_of(app, event)
+    return task is not None and task.body is None
+
+
+def _task_of(app: App, event: Event) -> Task[Any, Any, Any] | None:
+    wanted = event.handler, exactly_once.versions_in(event)
+    return next((one for one in app.tasks if (one.name, exactly_once.versions_of(one.handler)) == wanted), None)
