@@ -7,8 +7,10 @@ import pytest
 
 from orbit.sdk import InvalidConfiguration, InvalidRequest, TaskContext
 from receiver import App, outbox
+from receiver.handler.guard import NotAllowed
 from receiver.handler.router import NoRoute
 from receiver.inbox.outcome import HandlerFailed
+from receiver.quarantine import resubmission
 from receiver.testing import apply, run_tasks, submitted
 from tests.support.receiver.library import engine_of
 
@@ -134,3 +136,20 @@ def test_what_cannot_hold_is_refused():
     ):
         with pytest.raises(error, match="exactly_once"):
             wrong()
+
+
+async def test_a_waiting_result_becomes_one_ordinary_task_after_the_option_is_removed(shop):
+    event = await handed_back(shop)
+    with pytest.raises(NotAllowed):
+        await apply(resubmission.handler_for(with_credit()[0]), event, dsn=shop.dsn)
+    app, got = App(), []
+
+    @app.task("credit")
+    def credit(order: Credit):
+        got.append(order)
+
+    outcomes = [await apply(resubmission.handler_for(app), event, dsn=shop.dsn) for _ in range(2)]
+    assert outcomes == ["applied", "duplicate"]
+    assert await apply(with_credit()[0], event, dsn=shop.dsn) == "duplicate", "a process with the body comes too late"
+    await run_tasks(app, dsn=shop.dsn)
+    assert (len(got), await said(shop)) == (1, [])
