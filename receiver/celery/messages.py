@@ -110,7 +110,7 @@ def submission(celery: Any, message: Message) -> Submission:
     if has_body := body_in(celery, message) is not None:
         options |= exactly_once.OPTIONS
     running = steps.RUNNING.get()
-    if running and running.is_successor(headers):
+    if running and steps.is_successor(headers, running.request):
         message = message | {steps.LINEAGE: running.lineage}
     key = (running and running.key_of(_step_id(message), queue)) or key_for(name_of(headers["task"]))
     made = _task(None if own_queue else CARRIER, message, options, key)

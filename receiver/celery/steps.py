@@ -38,11 +38,6 @@ class Steps:
     foretold: frozenset[str]
     published: Counter[tuple[str, str]] = field(default_factory=Counter)
 
-    def is_successor(self, headers: Mapping[str, Any]) -> bool:
-        """Whether a message is the retry of the running task, or a part of its replacement."""
-        deeper = (headers.get(_NESTING) or 0) > (self.request.get(_NESTING) or 0)
-        return deeper or headers["id"] == self.request["id"]
-
     def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
         """Return the key for a message, or None if the application has sent it of its own accord."""
         if step_id == self.request["id"]:
@@ -74,6 +69,12 @@ def following(request: Mapping[str, Any], args: object, *, lineage: str, task_id
         yield
     finally:
         RUNNING.reset(token)
+
+
+def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
+    """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
+    deeper = (headers.get(_NESTING) or 0) > (request.get(_NESTING) or 0)
+    return deeper or bool(headers["id"] == request["id"])
 
 
 def ids_in(value: object) -> Iterator[str]:

@@ -12,6 +12,7 @@ from kombu.exceptions import OperationalError
 
 from orbit.runtime.extras import load
 from receiver.celery.messages import submission
+from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
 from receiver.django.installed import is_configured
 from receiver.handler.current import CURRENT
@@ -29,7 +30,6 @@ _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default
 _RUNNING: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | None]] = ContextVar(
     "receiver_celery_run", default=None
 )
-_NESTING: Final = "replaced_task_nesting"
 _ON_LOOP: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
@@ -83,9 +83,7 @@ def send(headers: Mapping[str, Any], task: Submission) -> None:
 def _held_with(headers: Mapping[str, Any]) -> list[Submission] | None:
     """Return the list that holds a message back if it is the retry or the replacement of the running task."""
     own, held = _RUNNING.get() or (None, [])
-    if own and (headers["id"] == own["id"] or (headers.get(_NESTING) or 0) > (own.get(_NESTING) or 0)):
-        return held
-    return None
+    return held if own and is_successor(headers, own) else None
 
 
 def _commit_at_once(celery: Any, message: Message) -> None:
