@@ -6,20 +6,18 @@ import dataclasses
 import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from orbit.protocol.limits import Limits
+from orbit.protocol.result import RESULT_BYTES_MAX
 from orbit.sdk.usercode.changes import first_change
 from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import is_awaitable, was_awaited
-from orbit.sdk.usercode.results import text_of
+from orbit.sdk.usercode.results import payload_of, size_of
 
 if TYPE_CHECKING:
     from orbit.protocol.json.decoding import Decoder
     from orbit.sdk.runner.handlers import RegisteredHandler
-
-_LIMITS: Final = Limits()
 
 
 def checking_result(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
@@ -49,10 +47,11 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
 
 
 def _change_of(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
-    # The runner reports a value without JSON, and a reader reports one that does not fit its type.
+    # The runner reports a value that is too large or has no JSON, and a reader one that does not fit its type.
+    if value is None or size_of(value) > RESULT_BYTES_MAX:
+        return None
     with suppress(Exception):
-        if (text := text_of(value, _LIMITS)) is None:
-            return None
+        text = payload_of(value)
         for reader in readers():
             # The warning goes to the worker's log, and keys can be data.
             if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):

@@ -138,7 +138,8 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
         kinds.append(awaited(_hint(task_function, "return", inspect.Parameter.empty)))
     declared = [one for place, one in enumerate(kinds) if one not in (inspect.Parameter.empty, *kinds[:place])]
-    return [Decoder(one, exact=True) for one in declared or [Any]]
+    # Not `exact`: a float that arrives as a Decimal is no change, and comparing each such pair is slow.
+    return [Decoder(one) for one in declared or [Any]]
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:
