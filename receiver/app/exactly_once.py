@@ -108,7 +108,7 @@ def handing_back(typed: RegisteredHandler) -> RegisteredHandler:
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
         try:
-            typed.read(bytes(payload))
+            typed.read(bytes(payload), context.labels)
         except msgspec.ValidationError as error:
             raise WorkerFailure("INVALID_PAYLOAD", details={"at": path_of(error)}) from None
         return hand_back(context.task_id, versions_of(typed), payload)
@@ -131,7 +131,7 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Fu
     @wraps(body)
     def call(tx: object, event: Event) -> object:
         bound = signature.bind_partial()
-        bound.arguments.update({name: typed.read(payload_in(event)) for name in names})
+        bound.arguments.update({name: typed.read(payload_in(event), event.labels) for name in names})
         if "tx" in signature.parameters:
             bound.arguments["tx"] = tx
         result = body(*bound.args, **bound.kwargs)

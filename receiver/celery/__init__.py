@@ -1,14 +1,16 @@
 """Celery on the outbox: `broker_transport = "receiver.celery:Transport"`. What a task means is Celery's own business.
 
-transport    takes the messages that Celery publishes
-writing      finds the transaction for a message
-messages     a message as a task of Orbit, and back
-steps        recognises a step that Celery publishes again
-failures     what the exception of an exactly_once body means
-apps         finds Celery's app, and the App that runs its tasks
-tasks        gives that App a handler for each task, and functions for their results
-running      runs a message with Celery's tracer
-worker       follows the settings of Celery's worker, and sends its signals
+transport      takes the messages that Celery publishes
+writing        finds the transaction for a message
+transactional  the option with which a task commits at once
+uncommitted    warns of a task that `joining` has lost
+messages       a message as a task of Orbit, and back
+steps          recognises a step that Celery publishes again
+failures       what the exception of an exactly_once body means
+apps           finds Celery's app, and the App that runs its tasks
+tasks          gives that App a handler for each task, and functions for their results
+running        runs a message with Celery's tracer
+worker         follows the settings of Celery's worker, and sends its signals
 """
 
 from typing import TYPE_CHECKING

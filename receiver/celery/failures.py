@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from celery import Task
-from celery.exceptions import Reject, Retry
+from celery.exceptions import Ignore, Reject, Retry
 from celery.utils.serialization import ensure_serializable
 from celery.utils.time import maybe_make_aware
 from kombu.utils import json
@@ -52,14 +52,17 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 def _is_final(error: Exception, task: Any) -> bool:
     """Whether the task has declared that this exception ends it."""
-    if isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ()))):
-        return True
-    # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It raises Reject
-    # if it cannot send, and it also raises for another task that the body has called as a function.
-    return not isinstance(error, Reject) and any(
+    # When the tries are spent, `retry` raises the body's own exception, so only the traceback tells. It also raises for
+    # another task that the body has called as a function.
+    from_retry = any(
         frame.f_code is Task.retry.__code__ and frame.f_locals["self"].name == task.name
         for frame, _ in traceback.walk_tb(error.__traceback__)
     )
+    if isinstance(error, Ignore):
+        return False
+    if isinstance(error, Reject):
+        return not (error.requeue or from_retry)  # `retry` raises it if it cannot send
+    return from_retry or isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ())))
 
 
 def end_of(error: Exception) -> dict[str, object]:

@@ -15,7 +15,7 @@ from celery import signals, states
 from celery.app import trace
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
-from celery.exceptions import Ignore, SoftTimeLimitExceeded, WorkerLostError
+from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded, WorkerLostError
 from celery.local import Proxy
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
@@ -148,7 +148,11 @@ class Run:
         elif self._stores and task.AsyncResult(request.id).ready():
             return  # only the worker's report was lost, or a person's retry was quicker
         elif "error" in end:
-            self._trace(partial(_raise, failures.error_in(end, task)), propagate=False)
+            error = failures.error_in(end, task)
+            if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
+                self._fail(error)
+            else:
+                self._trace(partial(_raise, error), propagate=False)
         elif end["state"] == "CANCELLED":
             revoked.add(request.id)
             with suppress(Withdrawn):
@@ -156,13 +160,18 @@ class Run:
         elif end["code"] == "EXECUTION_DEADLINE":
             request.on_timeout(False, self._hard_s)
         else:
-            try:
-                raise WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")
-            except WorkerLostError as error:
-                info, context = ExceptionInfo(), Context(self._context)
-                task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
-                about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
-                signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
+            self._fail(WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}"))
+
+    def _fail(self, error: Exception) -> None:
+        """Report a failure as Celery's worker does for one that its tracer has not handled."""
+        task, request = self._task, self._request
+        try:
+            raise error
+        except type(error):
+            info, context = ExceptionInfo(), Context(self._context)
+            task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
+            about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
+            signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
 
     @property
     def _stores(self) -> bool:

@@ -8,20 +8,21 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from celery.app import trace
+from kombu.exceptions import EncodeError
 from kombu.utils import json
 from msgspec import Raw
 
 from orbit.protocol.limits import Limits
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
-from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
 from orbit.sdk.usercode.named import NotFound
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import writing
+from receiver.celery import failures, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.messages import (
     ANNOUNCE,
@@ -134,12 +135,19 @@ class Tasks:
 
     def _run_body(self, tx: SyncTransaction, event: Event) -> None:
         message = json.loads(exactly_once.payload_in(event))
-        run = Run(self._task_of(message), message)
+        task, attempt = self._task_of(message), attempt_of(event.event_id)
+        run = Run(task, message)
         if (called := body_in(self._celery, message)) is None:
             raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
         more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
-        if end := run.execute_body(called, more, attempt_of(event.event_id)):
-            writing.write(announcement(message, **end))
+        try:
+            if end := run.execute_body(called, more, attempt):
+                writing.write(announcement(message, **end))
+        except (
+            EncodeError,
+            InvalidRequest,
+        ) as error:  # a value that cannot be announced counts as the body's exception
+            raise failures.answer_to(error, task, delivered=attempt > 0) from None
 
     def _announce(self, payload: Raw, context: TaskContext) -> None:
         message = json.loads(bytes(payload))

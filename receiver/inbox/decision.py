@@ -19,6 +19,7 @@ from orbit.mysql.errors import (
     Stage,
     classify_application,
 )
+from receiver.inbox.attempts import Retrying
 from receiver.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
 
 LARGEST_GROUP: Final = 256
@@ -61,6 +62,8 @@ class TryResult(NamedTuple):
         """Whether a group has failed, and any one of its events may be the cause. The try then counts against none."""
         if self.group == 1 or isinstance(self.verdict, CommitUnconfirmed):
             return False
+        if self.suspect == 1 and isinstance(self.verdict, HandlerFailed) and isinstance(self.verdict.error, Retrying):
+            return False  # a try alone would come before the countdown that the function has asked for
         if not isinstance(self.verdict, NotCommitted):
             return True
         return self.verdict.stage is Stage.WORKING and _kind(self.verdict) not in {Kind.RECONNECT, Kind.BACK_OFF}

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from importlib import import_module
 
-from tests.support.celery_compared import rows
+from tests.support.celery_compared import option, rows
 from tests.support.celery_compared.catalogue import SCENARIOS
 from tests.support.celery_compared.listeners import sending
 from tests.support.celery_compared.notes import FOLDER
@@ -48,6 +48,8 @@ def main():
         seen = dict(zip(names, threads.map(play, names), strict=True))
     # The workers have ended, so no signal and no row is still on its way.
     observed = {name: json.loads(without_ids(json.dumps(seen[name] | left_by(name)), name)) for name in names}
+    if option.IS_ON:  # the steps of a body differ by design, and an interrupted one has them several times
+        observed = {name: {what: observed[name][what] for what in (*seen[name], "rows")} for name in names}
     (FOLDER / "observed.json").write_text(json.dumps(observed, indent=1))
 
 

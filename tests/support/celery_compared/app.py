@@ -7,6 +7,7 @@ from celery import Celery
 from kombu import Exchange, Queue
 
 from tests.support.celery_compared.broker import BROKER
+from tests.support.celery_compared.option import Option
 
 MEDIA = Exchange("media", type="topic")
 
@@ -32,7 +33,7 @@ app.conf.update(
         Queue("archive", MEDIA, routing_key="*.raw"),
     ],
     task_routes=[route_by_argument, {"feeds.*": {"queue": "feeds"}}],
-    task_annotations={"annotated": {"max_retries": 7}},
+    task_annotations=[{"annotated": {"max_retries": 7}}, Option()],
     beat_schedule={"often": {"task": "tick", "schedule": 0.5, "args": ["from beat"], "options": {"queue": "feeds"}}},
 )
 # A worker's own settings, such as worker_pool.

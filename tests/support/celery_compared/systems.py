@@ -40,12 +40,13 @@ def running_redis(folder):
         end(server)
 
 
-async def observe(folder, mysql, redis, with_django, orbit):
+async def observe(folder, mysql, redis, with_django, orbit, **more):
     """Return the observations of one application by scenario. `orbit` is a node and its DSN; without it, Redis is the
     broker."""
     folder.mkdir()
     dsn = (await asyncio.to_thread(mysql.create_database, "compared")).admin
     variables = {"COMPARED_FOLDER": str(folder), "COMPARED_DSN": dsn.render(), "COMPARED_REDIS": redis}
+    variables |= more
     if orbit is not None:
         node, platform_dsn = orbit
         credentials = await fresh_credentials(platform_dsn)

@@ -153,3 +153,15 @@ async def test_a_waiting_result_becomes_one_ordinary_task_after_the_option_is_re
     assert await apply(with_credit()[0], event, dsn=shop.dsn) == "duplicate", "a process with the body comes too late"
     await run_tasks(app, dsn=shop.dsn)
     assert (len(got), await said(shop)) == (1, [])
+
+
+async def test_an_explicit_none_is_not_the_default(shop):
+    app = App()
+
+    @app.task("purge", exactly_once=True)
+    def purge(tx, keep_days: int | None = 30):
+        tx.execute(NOTE, {"said": str(keep_days)})
+
+    await shop.commit(purge.statement(), purge.statement(None))
+    await run_tasks(app, dsn=shop.dsn)
+    assert await said(shop) == ["30", "None"]

@@ -109,6 +109,33 @@ DIFFERENCES = {
 }
 
 
+class Saying(str):
+    """Equal to each text that contains it."""
+
+    __hash__ = str.__hash__
+
+    def __eq__(self, other):
+        return self in other
+
+
+# What `exactly_once` changes for the sender and in the rows. The manual has each.
+WITH_THE_OPTION = {
+    # A body is one transaction, and may not end its connection.
+    "django_delay": {"atomic": True},
+    "django_task_rolls_back": {"rows": []},
+    "django_connection_is_renewed": {"broken": ["raises NotAllowed"] * 3},
+    "task_sends_a_task_and_fails": {"broke": Saying("children[0]"), "rows": []},
+    # A result has no children.
+    "task_sends_a_task": {"children": []},
+    "group_from_a_task": {"broke": Saying("children[0]")},
+    # What is refused.
+    "retry_with_new_arguments": {"got": "raises MaxRetriesExceededError", "rows": ["2 first"]},
+    "huge_result": {"broke": Saying("string indices")},  # its outcome is the text of an exception
+    # If the body has shared its transaction, it is tried alone, and this task only rejects once.
+    "reject": {"got": ANY},
+}
+
+
 @pytest.fixture(scope="module")
 def redis(tmp_path_factory):
     with running_redis(tmp_path_factory.mktemp("redis")) as url:
@@ -117,20 +144,25 @@ def redis(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 async def observed(tmp_path_factory, redis, mysql, node, platform_dsn):
-    """The observations with Redis and with the outbox, each by scenario."""
+    """The observations with Redis, with the outbox, and with `exactly_once` too, each by scenario."""
     folder = tmp_path_factory.mktemp("compared")
 
-    async def on(system, databases, orbit=None):
+    async def on(system, databases, orbit=None, **more):
         async with asyncio.TaskGroup() as group:
             plain, django = (
                 group.create_task(
-                    observe(folder / f"{system}-{name}", mysql, f"{redis}/{number}", name == "django", orbit)
+                    observe(folder / f"{system}-{name}", mysql, f"{redis}/{number}", name == "django", orbit, **more)
                 )
                 for name, number in zip(("plain", "django"), databases, strict=True)
             )
         return plain.result() | django.result()
 
-    return await on("redis", (0, 1)), await on("outbox", (2, 3), (node, platform_dsn))
+    orbit = node, platform_dsn
+    return (
+        await on("redis", (0, 1)),
+        await on("outbox", (2, 3), orbit),
+        await on("once", (4, 5), orbit, COMPARED_ONCE="1"),
+    )
 
 
 def steady(name, observation):
@@ -144,12 +176,12 @@ def steady(name, observation):
 
 
 def test_no_scenario_is_left_out(observed):
-    assert observed[0].keys() == observed[1].keys() == WITH_REDIS.keys() >= DIFFERENCES.keys()
+    assert observed[0].keys() == observed[1].keys() == observed[2].keys() == WITH_REDIS.keys() >= DIFFERENCES.keys()
 
 
 @pytest.mark.parametrize("name", WITH_REDIS)
 def test_both_systems_agree(observed, name):
-    theirs, ours = (steady(name, one[name]) for one in observed)
+    theirs, ours = (steady(name, one[name]) for one in observed[:2])
     for one in (theirs, ours):
         assert "broke" not in one, one["broke"]
     assert WITH_REDIS[name]
@@ -160,3 +192,11 @@ def test_both_systems_agree(observed, name):
     assert {what: ours[what] for what in ours.keys() - declared} == {
         what: theirs[what] for what in theirs.keys() - declared
     }
+
+
+@pytest.mark.parametrize("name", WITH_REDIS)
+def test_exactly_once_changes_nothing_else(observed, name):
+    """These tasks write through a connection of their own, so a body that is rolled back and repeated repeats a row."""
+    without, with_it = (one[name] | {"rows": sorted(set(one[name]["rows"]))} for one in observed[1:])
+    expected = {what: without.get(what) for what in with_it}
+    assert with_it == expected | WITH_THE_OPTION.get(name, {})

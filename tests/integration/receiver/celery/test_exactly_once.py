@@ -115,9 +115,10 @@ async def test_a_body_follows_celerys_count_and_countdown_and_then_fails_for_cel
     assert [one.state for one in (patient, many, spent, expected)] == ["SUCCESS", "SUCCESS", "FAILURE", "FAILURE"]
     assert (repr(spent.result), "in flaky" in spent.traceback) == ("OSError('spent')", True)
     assert await said(shop) == ["many after 12", "patient after 2"]
-    # A try can be repeated at once, if it has shared its transaction with another one.
+    # A last try that has shared its transaction with another one is confirmed alone.
     assert {line.split()[0] for line in journal(jobs, "try spent")} == {"0", "1", "2"}
-    last_times = dict(map(str.split, journal(jobs, "try patient"))).values()
+    patient_tries = journal(jobs, "try patient")
+    last_times = dict(map(str.split, patient_tries)).values()
     assert all(float(later) - float(earlier) >= 1.5 for earlier, later in pairwise(last_times))
     assert sorted(journal(jobs, "errback")) == ["['expected'] EOFError('expected')", "['spent'] OSError('spent')"]
 
@@ -126,7 +127,7 @@ async def test_a_body_follows_celerys_count_and_countdown_and_then_fails_for_cel
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_quarantine", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     await ran("replay --missing", variables=variables)
-    assert len(journal(jobs, "try patient")) > len(last_times), "the replay has not run"
+    assert len(journal(jobs, "try patient")) > len(patient_tries), "the replay has not run"
     assert journal(jobs, "try spent") == tries
 
 

@@ -2,6 +2,7 @@ import pymysql
 from sqlalchemy import URL
 
 from tests.support.celery_compared.broker import BROKER, ON_OUTBOX
+from tests.support.celery_compared.option import Option
 from tests.support.celery_compared.rows import DATABASE
 
 pymysql.install_as_MySQLdb()
@@ -25,6 +26,7 @@ DATABASES = {
 
 globals().update({f"CELERY_{name.upper()}": value for name, value in BROKER.items()})
 CELERY_WORKER_CONCURRENCY = 2
+CELERY_TASK_ANNOTATIONS = [Option()]
 # This backend has no counter for chords, so Celery polls with a task of its own.
 _URL = URL.create("mysql+pymysql", DATABASE.user, DATABASE.password, _HOST, _PORT, DATABASE.database)
 CELERY_RESULT_BACKEND = f"db+{_URL.render_as_string(hide_password=False)}"
