@@ -10,7 +10,7 @@ import os
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import count
 from unittest.mock import patch
 
@@ -89,7 +89,11 @@ class Database:
         return self._cursor.fetchall()
 
     def dump(self):
-        return {table: self.sql(f"SELECT {names} FROM {table}") for table, names in self._columns.items()}
+        self.sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        self.sql("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        rows = {table: self.sql(f"SELECT {names} FROM {table}") for table, names in self._columns.items()}
+        self.sql("COMMIT")
+        return rows
 
     def restore(self, dump):
         self.sql("BEGIN")
@@ -104,8 +108,8 @@ class Database:
 class Scene:
     """Each method is one step. No receiver runs between the steps, except within `running`."""
 
-    def __init__(self, box, client, server, stack):
-        """`server` gets the receiver's database."""
+    def __init__(self, box, client, server, stack, tables):
+        """`server` gets the receiver's database, in which the statements of `tables` make the user's tables."""
         self._box, self.client, self._server, self._numbers = box, client, server, count(1)
         self._failed_probes = 0
         database = server.create_database("shop")
@@ -115,7 +119,7 @@ class Scene:
         self.finish(*EARLIER)
         self.variables["ORBIT_SUBSCRIPTION_ID"] = self.run("init --subscribe").stdout.rpartition("=")[2].strip()
         with admin_cursor(database.admin) as cursor:
-            for statement in TABLES:
+            for statement in tables:
                 cursor.execute(statement)
         self.orbit = Database(box.server.admin.with_database(box.platform_dsn.database), stack, PLATFORM)
         self.ours = Database(database.admin, stack)
@@ -146,7 +150,7 @@ class Scene:
 
     def consume(self):
         """Run a receiver until each delivery is acknowledged or has failed. Return false if it refuses to start."""
-        self.ours.sql("UPDATE receiver_outbox SET due_at = created_at WHERE state = 'waiting'")  # ends relays' claims
+        self.end_claims()
         try:
             with self.running():
                 self.settle()
@@ -156,8 +160,8 @@ class Scene:
         return True
 
     @contextmanager
-    def running(self):
-        """Run a receiver in a thread until the context ends. Raises BindingRefused."""
+    def running(self, beside=nullcontext):
+        """Run a receiver in a thread until the context ends, with the async context `beside`. Raises BindingRefused."""
         started, ending, passes = threading.Event(), threading.Event(), Probe.passes
 
         async def counted(*arguments):
@@ -166,7 +170,7 @@ class Scene:
             return passed
 
         async def work():
-            async with Receiver(variables=self.variables):
+            async with Receiver(variables=self.variables), beside():
                 started.set()
                 await asyncio.to_thread(ending.wait)
 
@@ -181,6 +185,10 @@ class Scene:
             finally:
                 ending.set()
             receiver.result()
+
+    def end_claims(self):
+        """Let the next relay send the rows that an earlier one has claimed."""
+        self.ours.sql("UPDATE receiver_outbox SET due_at = created_at WHERE state = 'waiting'")
 
     def end_leases(self):
         self.orbit.sql("UPDATE deliveries SET state = 'PENDING', spent = 0, attempts = 0 WHERE state = 'LEASED'")
@@ -273,7 +281,7 @@ class Scene:
 
 
 @contextmanager
-def scene(*, restarts=False):
+def scene(*, restarts=False, tables=TABLES):
     """With `restarts`, the receiver's database has a server of its own, at which a receiver looks often."""
     with ExitStack() as stack:
         box = stack.enter_context(open_sandbox(os.environ))
@@ -284,4 +292,4 @@ def scene(*, restarts=False):
         if restarts:
             stack.enter_context(patch.object(watch, "EVERY_S", 0.2))
             stack.enter_context(patch.object(health, "LONGEST_PROBE_S", 0.1))
-        yield Scene(box, client, server, stack)
+        yield Scene(box, client, server, stack, tables)

@@ -1,9 +1,12 @@
 """Renames, restores, prunes and retention together leave each result in the user's table once, or say why not."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.repairs import machine
 from tests.support.repairs.scene import EARLIER, failing, scene
 
@@ -180,3 +183,10 @@ def test_the_steps_after_a_restore_of_orbit_name_the_tasks_that_get_a_second_end
 
 def test_random_sequences():
     machine.run(seed=1, sequences=18)
+
+
+def test_random_chains():
+    # A Celery worker changes its process, so this gets one of its own.
+    command = [sys.executable, "-m", "tests.support.repairs.chains", "1", "6"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
