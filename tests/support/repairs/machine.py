@@ -26,6 +26,8 @@ BATCH = 10
 """After ten examples, Hypothesis mostly makes small changes to earlier ones, and each costs seconds here. So each ten
 get a seed of their own. The first of them is always the shortest sequence, and does not count."""
 ADVICE = re.compile(r"receiver (replay --missing|quarantine redeliver.*|quarantine discard --cause .*)$")
+CHANGED = "other arguments than Orbit has"
+"""This problem is judged apart, because its advice, `receiver dismiss`, would also dismiss a loss."""
 
 
 class Repairs(RuleBasedStateMachine):
@@ -127,6 +129,12 @@ class Repairs(RuleBasedStateMachine):
         assert self.orbit_went_back or not rows - chained, f"results have led to no task: {rows - chained}"
         assert self.went_back or not chained - rows, f"tasks have come from results without a row: {chained - rows}"
 
+    def check_changed(self):
+        """`status` names a task for its other arguments only after a restore, and only if its payload varies."""
+        payloads = self.scene.changed()
+        assert self.went_back or self.orbit_went_back or not payloads, f"a false alarm without a restore: {payloads}"
+        assert all(one["call"] is not None for one in payloads), f"a false alarm for equal arguments: {payloads}"
+
     def check_credits(self):
         assert self.scene.credits() == self.scene.rows().total(), "the credits differ from the results"
 
@@ -177,11 +185,12 @@ class Repairs(RuleBasedStateMachine):
         failing.clear()
         for _ in range(3):
             self.consume()
-            if self.removed and self.scene.outbox("refused"):
-                # The relay leaves a row to a person if it is older than what Orbit has removed.
+            if (self.removed or self.went_back) and self.scene.outbox("refused"):
+                # A person decides about a row that is older than what Orbit has removed, and about a replayed one that
+                # Orbit never got.
                 self.scene.run("outbox retry --all")
                 self.consume()
-            problems = self.scene.problems()
+            problems = [one for one in self.scene.problems() if CHANGED not in one]
             advised = [found[1] for found in map(ADVICE.search, problems) if found]
             if not advised:
                 break
@@ -192,6 +201,7 @@ class Repairs(RuleBasedStateMachine):
         assert [key for key, number in rows.items() if number > 1] == [], "results have two rows"
         self.check_credits()
         self.check_chained()
+        self.check_changed()
         if lost := self.expected - rows.keys():
             assert self.removed, f"a replay could have brought back {lost}: {said}"
             assert re.search("are lost|not_compared|prune --tasks|: invalid", said), f"nothing names the loss of {lost}"

@@ -276,6 +276,12 @@ class Scene:
         payloads = self.orbit.sql("SELECT payload FROM tasks WHERE handler = 'next'")
         return Counter(json.loads(payload)["of"] for (payload,) in payloads)
 
+    def changed(self):
+        """The payloads in Orbit of the tasks to which, as `status` says, a replay has given other arguments."""
+        keys = json.loads(self.run("status --json").stdout).get("outbox_changed_keys", [])
+        tasks = self.orbit.sql("SELECT operation_key, payload FROM tasks WHERE handler = 'next'")
+        return [json.loads(payload) for key, payload in tasks if key in keys]
+
     def credits(self):
         return self.ours.sql("SELECT credits FROM wallet")[0][0]
 
