@@ -12,9 +12,14 @@ _LOCKING: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton
 _ADVICE: Final = "give them transactional=False, or a rollback drops the task and its lock blocks later calls"
 
 
-def is_transactional(celery: Any, name: str) -> bool:
-    """Whether a task joins its sender's transaction. The task's own option wins. Raises InvalidConfiguration."""
-    where, value = f"task {name}", getattr(celery.tasks.get(name), "transactional", None)
+def is_transactional(celery: Any, name: str, of_call: object = None) -> bool:
+    """Whether a task joins its sender's transaction. Raises InvalidConfiguration.
+
+    The option of the call wins over that of the task, and that over the one for all tasks.
+    """
+    where, value = f"task {name}", of_call
+    if value is None:
+        value = getattr(celery.tasks.get(name), "transactional", None)
     if value is None:
         where, value = (
             "broker_transport_options",

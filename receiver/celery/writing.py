@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
@@ -66,7 +66,10 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
     headers = message["headers"]
-    if is_transactional(celery, headers["task"]) or _held_with(headers) is not None:
+    if (
+        is_transactional(celery, headers["task"], message["properties"].get("transactional"))
+        or _held_with(headers) is not None
+    ):
         send(headers, submission(celery, message))
     else:
         _commit_at_once(celery, message)
@@ -99,9 +102,11 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     finally:
         ORIGIN.reset(token)
     if is_configured():
-        load("receiver.django.sending:send_alone")(_row_in_project(task), OperationalError)
+        commit, row = load("receiver.django.sending:send_alone"), _row_in_project(task)
     else:
-        load("receiver.outbox.alone:commit")(by_payload(row_of(*task), task.key), OperationalError)
+        commit, row = load("receiver.outbox.alone:commit"), by_payload(row_of(*task), task.key)
+    # In an empty context, because a result function may not write through another connection, and this one is meant.
+    Context().run(commit, row, OperationalError)
 
 
 def _row_in_project(task: Submission) -> dict[str, Any]:

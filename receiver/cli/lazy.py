@@ -30,7 +30,7 @@ class LazyCommand(click.Command):
         """Import the work, prepare the process, and run it. Raises MissingExtra."""
         work = load(self.work, "receiver")
         module = work.__module__.rpartition(".")[2]
-        load("receiver.commands.run:prepare")(module, ctx.params.get("log_level"))
+        load("receiver.commands.run:prepare")(module, work.__name__, ctx.params.get("log_level"))
         # Parse again, because Django's settings can have added the variable of an option, such as RECEIVER_HTTP.
         with self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent) as again:
             again.params.pop("log_level", None)

@@ -31,8 +31,8 @@ USAGE: Final = 2
 INTERRUPTED: Final = 130
 
 _SERVICES: Final = frozenset({"consume", "work"})
-_STORING: Final = frozenset({"consume", "replay", "bind", "doctor"})
-"""The commands that store results, or say how they will be stored."""
+_STORING: Final = frozenset({"consume", "replay", "bind", "doctor", "quarantine.retry", "quarantine.resubmit"})
+"""The commands that store results, or say how they will be stored: whole modules, or single functions."""
 _GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
 """Their commands have no --log-level, and log warnings."""
 
@@ -41,10 +41,11 @@ T = TypeVar("T")
 _log: Final = get_logger(__name__)
 
 
-def prepare(command: str, log_level: str | None) -> None:
+def prepare(command: str, function: str, log_level: str | None) -> None:
     """Add Django's settings to the environment, and configure the log. `command` is the name of a module here."""
     if command != "work":  # with --reload, its child must read Django's settings anew
-        os.environ.update(read_settings(partial(from_django, stores=command in _STORING)))
+        stores = not _STORING.isdisjoint({command, f"{command}.{function}"})
+        os.environ.update(read_settings(partial(from_django, stores=stores)))
     if log_level is not None or command in _GROUPS:
         configure_logging(log_level or "WARNING", prints_data=command not in _SERVICES)
 

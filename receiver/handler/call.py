@@ -6,7 +6,8 @@
             {"key": event.key, "state": event.state},
         )
 
-The function is called when the event is newer than its task's view, after both tables were written and before COMMIT.
+The function is called when the event is newer than its task's view, unless that view had a success. It runs after both
+tables were written and before COMMIT.
 So your rows are committed together with the event, once, or not at all. If the function raises an exception, everything
 is rolled back, and the event is delivered again later.
 

@@ -31,6 +31,12 @@ BEHIND_S: Final = 300.0
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
 _REPAIR: Final = "Repair the function that handles these results. If you change its code, restart the receiver."
+_TOO_SLOW: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
+"""How the causes begin that a slow body has, before and after it has lost its option."""
+_RESUBMIT: Final = (
+    " If they are for a task that is too slow for exactly_once, remove that option and run"
+    " `receiver quarantine resubmit --all` instead."
+)
 _STAY_MISSING: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
@@ -334,6 +340,8 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
         repair = f"`receiver quarantine list` has the details. {_REPAIR if _of_handler(cause) else 'Remove the cause.'}"
         if (errno := read_cause(cause).errno) and (what := meaning(errno)):
             repair = f"That error means that {what}. Repair the database, or your handler and restart the receiver."
+        if cause.startswith(_TOO_SLOW):
+            repair += _RESUBMIT
         advice = f"{_IN_A_ROW}. {repair} {run}" if repeated and _of_handler(cause) else f"{repair} {run}"
     stopped = _STOPPED if expired and backlog.stopped else ""
     return Problem(

@@ -49,7 +49,7 @@ class Problem(StrEnum):
     VIEW_DIFFERS = "view_differs"
     """A view differs from Orbit's copy of its event."""
     TWO_ENDS = "two_ends"
-    """A task that had ended got a later result, because Orbit's database was restored. The handler has had both."""
+    """A task that had ended got a later result, because Orbit's database was restored."""
     TASK_LOST = "task_lost"
     """The outbox has a task as submitted, but it has no result, and Orbit does not have it."""
     NOT_COMPARED = "not_compared"

@@ -80,7 +80,7 @@ async def test_a_site_tests_its_tasks_without_orbit(site):
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the other environments have no Celery")
 async def test_a_site_tests_its_celery_tasks(site):
     said = await manage("test", f"{SITE}.wallets.checks", f"--settings={SITE}.with_celery", variables=site)
-    assert "Ran 5 tests" in said
+    assert "Ran 6 tests" in said
 
 
 @pytest.mark.parametrize(
@@ -126,6 +126,15 @@ async def test_with_debug_the_log_has_tracebacks_and_other_commands_find_the_app
         await client.submit("jobs.broken", None)
         await process.logged(outcome("applied"))
     assert "the text of the error" in str(process.log) + str(process.noise)
+    for table in ("receiver_inbox", "receiver_task_views", "shop_thing"):
+        await named_rows(dsn, f"DELETE FROM {table}")
+    await named_rows(dsn, "RENAME TABLE shop_thing TO away")
+    with pytest.raises(AssertionError, match="refused=1"):
+        await manage("receiver", "replay", "--all", settings, variables=variables)
+    await named_rows(dsn, "RENAME TABLE away TO shop_thing")
+    await manage("receiver", "quarantine", "resubmit", "--all", settings, variables=variables)
+    assert "applied" in await manage("receiver", "quarantine", "retry", "--all", settings, variables=variables)
+    assert await named_rows(dsn, "SELECT name FROM shop_thing") == [{"name": "NEEDS_REVIEW"}]
     for table in ("receiver_inbox", "receiver_task_views", "shop_thing"):
         await named_rows(dsn, f"DELETE FROM {table}")
     assert "applied=1" in await manage("receiver", "replay", "--all", settings, variables=variables)

@@ -10,7 +10,7 @@ from django.test import TransactionTestCase
 from receiver.django import app
 from receiver.testing import run_tasks_sync, submitted_sync
 from tests.support.django_site.shop.models import Thing
-from tests.support.django_site.wallets.tasks import credit, patient, receipt
+from tests.support.django_site.wallets.tasks import credit, hasty, patient, receipt
 
 
 async def view(name):
@@ -50,6 +50,12 @@ class Sending(TransactionTestCase):
     def test_a_retry_outlasts_the_rollback_that_it_causes(self):
         patient.delay()
         self.assertEqual(self.names(), ["receipt for 1", "try 1"])
+
+    def test_a_body_can_send_a_task_that_commits_at_once(self):
+        hasty.delay("a")
+        with self.assertRaises(KeyError):
+            run_tasks_sync(app)
+        self.assertEqual(self.names(), ["receipt for a"])
 
     def test_a_body_commits_with_its_tasks_or_not_at_all(self):
         credit.delay("a", 1)

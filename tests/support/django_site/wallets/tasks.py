@@ -14,6 +14,12 @@ def credit(name, cents):
     assert cents
 
 
+@shared_task(exactly_once=True)
+def hasty(name):
+    receipt.apply_async((name,), transactional=False)
+    raise KeyError
+
+
 @shared_task
 def receipt(name):
     Thing.objects.create(name=f"receipt for {name}")
