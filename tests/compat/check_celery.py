@@ -128,6 +128,6 @@ def test_a_replay_of_a_released_body_leads_to_the_tasks_that_it_has_sent(shop):
     query(shop.inbox, f"DELETE FROM {of_body} (handler = 'celery.announce' OR INSTR(request, 'receipt'))")
 
     assert "applied=1" in shop.run("receiver", "replay", "--all").split()
-    shop.run_until(len(tasks), "receiver_outbox WHERE state = 'submitted'", "receiver", "consume")
+    assert query(shop.inbox, "SELECT state, COUNT(*) FROM receiver_outbox GROUP BY 1") == (("submitted", len(tasks)),)
     assert query(shop.platform, "SELECT task_id FROM tasks ORDER BY 1") == tasks
     assert runs(shop) == EXPECTED

@@ -153,7 +153,7 @@ async def test_a_body_that_cannot_commit_is_resubmitted_once_it_has_lost_the_opt
     result = await to_thread(chain(jobs.slow.s("report"), jobs.record.s()))
     async with working(variables):
         (entry,) = await eventually(lambda: quarantined(variables), bool)
-    assert "quarantine resubmit" in (await ran("status", variables=variables))[0].err
+    assert "quarantine resubmit" in " ".join((await ran("status", variables=variables))[0].said)
     command = f"quarantine resubmit {entry['delivery_id']}"
     assert (await ran(command, variables=variables))[0].code == 1
 
