@@ -143,10 +143,8 @@ class Tasks:
         try:
             if end := run.execute_body(called, more, attempt):
                 writing.write(announcement(message, **end))
-        except (
-            EncodeError,
-            InvalidRequest,
-        ) as error:  # a value that cannot be announced counts as the body's exception
+        except (EncodeError, InvalidRequest) as error:
+            # A value that cannot be announced counts as the body's exception.
             raise failures.answer_to(error, task, delivered=attempt > 0) from None
 
     def _announce(self, payload: Raw, context: TaskContext) -> None:

@@ -7,9 +7,8 @@
         )
 
 The function is called when the event is newer than its task's view, unless that view had a success. It runs after both
-tables were written and before COMMIT.
-So your rows are committed together with the event, once, or not at all. If the function raises an exception, everything
-is rolled back, and the event is delivered again later.
+tables were written and before COMMIT. So your rows are committed together with the event, once, or not at all. If the
+function raises an exception, everything is rolled back, and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
 the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.

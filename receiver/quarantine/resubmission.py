@@ -9,6 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec import Raw
+
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.app import exactly_once
@@ -36,7 +38,8 @@ def handler_for(app: App) -> OnResult:
             raise NotAllowed(_REFUSAL)
         payload = exactly_once.payload_in(event)
         if (task := _task_of(app, event)) is not None:
-            await tx.execute(task.statement(task.handler.read(payload)))
+            # As it was stored, because decoding can change a value, and a label says what null means.
+            await tx.execute(task.statement(Raw(payload), labels=dict(event.labels)))
             return
         from receiver.celery import messages  # noqa: PLC0415 - Celery is optional
 

@@ -165,3 +165,27 @@ async def test_an_explicit_none_is_not_the_default(shop):
     await shop.commit(purge.statement(), purge.statement(None))
     await run_tasks(app, dsn=shop.dsn)
     assert await said(shop) == ["30", "None"]
+
+
+@dataclass
+class Doubling:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 2
+
+
+@pytest.mark.parametrize(("given", "arrives"), [((), 30), ((None,), None), (({"cents": 1},), Doubling(1))])
+async def test_a_resubmitted_task_gets_what_its_body_would_have_got(shop, given, arrives):
+    got = []
+
+    def purge(order: Doubling | int | None = 30):
+        got.append(order)
+
+    before, after = App(), App()
+    after.task("purge")(purge)
+    await shop.commit(before.task("purge", exactly_once=True)(purge).statement(*given, labels={"tenant": "a"}))
+    (event,) = await run_tasks(before, dsn=shop.dsn)
+    await apply(resubmission.handler_for(after), event, dsn=shop.dsn, name="another")
+    (resubmitted,) = await run_tasks(after, dsn=shop.dsn)
+    assert (got, resubmitted.labels) == ([arrives, arrives], event.labels)
