@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from celery._state import _get_active_apps  # `current_app` is only right in the thread that has made the app
+# `current_app` is only right in the thread that has made the app.
+from celery._state import _get_active_apps, get_current_worker_task
 
 from orbit.runtime.extras import load
 from orbit.runtime.settings import SettingsError
@@ -13,6 +14,7 @@ from receiver.django.installed import is_configured
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
+    from receiver.celery.messages import Message
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -41,6 +43,19 @@ def celery_apps() -> list[Any]:
     """Return the Celery apps of this process that name the transport."""
     names = {one: one.conf.broker_transport for one in list(_get_active_apps())}
     return [one for one, name in names.items() if "receiver.celery" in str(name)]
+
+
+def sender_of(message: Message) -> Any:
+    """Return the app that has sent a message, or None if no app names the transport.
+
+    kombu does not tell a transport, and apps share their connections. They also share their tasks by default, so the
+    task's name is not enough. But a call has its app's id as `reply_to`, and a running task sends its next steps.
+    """
+    apps, running = celery_apps(), get_current_worker_task()
+    calling = [one for one in apps if one.thread_oid == message["properties"].get("reply_to")]
+    working = [one for one in apps if running is not None and one is running.app]
+    ranked = [*calling, *working, *apps]
+    return next((one for one in ranked if message["headers"].get("task") in one.tasks), ranked[0] if apps else None)
 
 
 def app_of(celery: Any) -> App:

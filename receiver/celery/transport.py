@@ -8,7 +8,7 @@ from typing import Any, Final, NoReturn
 from kombu.transport import virtual
 
 from receiver.celery import writing
-from receiver.celery.apps import celery_apps
+from receiver.celery.apps import sender_of
 from receiver.celery.messages import Message
 
 _CONSUMING: Final = (
@@ -31,8 +31,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
     def basic_publish(self, message: Message, exchange: str, routing_key: str, **_: object) -> None:
         """Write a task for each queue that the message is routed to."""
-        name, apps = message["headers"].get("task"), celery_apps()
-        celery = next((one for one in apps if name in one.tasks), apps[0] if apps else None)
+        name, celery = message["headers"].get("task"), sender_of(message)
         if celery is not None and exchange == celery.conf.event_exchange:
             # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
             warnings.warn(

@@ -78,6 +78,29 @@ async def test_the_announcement_of_a_body_still_joins_its_transaction(shop, choo
     assert await sent(shop) == ["celery.announce", "jobs.add", "jobs.add", "jobs.credit"]
 
 
+async def test_of_two_apps_that_have_the_task_the_option_of_the_sender_counts(shop, choose):
+    def nothing():
+        pass
+
+    def send(app):
+        with engine_of(shop.run_dsn).connect() as connection, joining(connection):
+            app.tasks["both.have"].delay()
+            connection.rollback()
+
+    apps = [Celery(set_as_current=False, broker_transport="receiver.celery:Transport") for _ in range(2)]
+    try:
+        for app, transactional in zip(apps, (True, False), strict=True):
+            app.conf.broker_transport_options = {"transactional": transactional}
+            app.task(name="both.have", shared=False)(nothing)
+        await to_thread(send, apps[0])
+        assert await sent(shop) == []
+        await to_thread(send, apps[1])
+        assert await sent(shop) == ["both.have"]
+    finally:
+        for app in apps:
+            app.close()
+
+
 async def test_a_text_for_the_option_is_refused(shop, choose):
     choose("False")
     with pytest.raises(InvalidConfiguration, match="broker_transport_options: transactional"):
