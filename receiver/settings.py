@@ -54,6 +54,8 @@ class Settings:
     consumer_name: str
     url: str
     credentials: Credentials
+    embedded: bool = False
+    """Whether Orbit's tables are in the same database, and its node is a child of this process."""
 
     @property
     def scope(self) -> dict[str, str]:
