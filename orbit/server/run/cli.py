@@ -28,16 +28,19 @@ from orbit.server.platform import Platform
 from orbit.server.records.migrate import UnknownSchema, check_schema
 from orbit.server.run.app import create_app
 from orbit.server.run.command import FAILURE, USAGE, database, fail
+from orbit.server.run.lease import LENGTH, SEPARATE, VARIABLE
 from orbit.server.run.monitor import monitored
 from orbit.server.run.serve import GRACE_S, Server, listener, server
 from orbit.server.run.startup import UnfitServer, check_server
 from orbit.server.wake import Wake
 from orbit.server.web.pages import views
+from orbit.terminal.durations import in_words
 from orbit.terminal.options import AddressOption
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
+    from datetime import timedelta
     from typing import Never, TypeAlias
 
     from orbit.mysql.dsn import DSN
@@ -71,6 +74,16 @@ _log: Final = get_logger(__name__)
     envvar="ORBIT_PAGE",
     show_envvar=True,
     help="Show operators the state of all queues in a browser at this address, such as 127.0.0.1:9481. Off by default.",
+)
+@click.option(
+    "--lease",
+    type=LENGTH,
+    default=in_words(SEPARATE),
+    show_default=True,
+    envvar=VARIABLE,
+    show_envvar=True,
+    help="The length of a task's lease, from 10s to 1h. With a longer one, running tasks outlast a longer outage, "
+    "and the tasks of a dead worker wait longer.",
 )
 @click.option(
     "--lanes",
@@ -112,6 +125,7 @@ def serve(
     listen: Address,
     metrics: Address | None,
     page: Address | None,
+    lease: timedelta,
     lanes: int,
     max_connections: int,
     max_head_bytes: int,
@@ -129,7 +143,12 @@ def serve(
     """
     dsn = database(Environment(os.environ))
     served = None if page is None else _page(page, dsn)
-    limits = Limits(connections=max_connections, head_bytes=max_head_bytes, head_lines=max_head_lines)
+    limits = Limits(
+        connections=max_connections,
+        head_bytes=max_head_bytes,
+        head_lines=max_head_lines,
+        task_lease_s=lease.total_seconds(),
+    )
     configure_logging(log_level.upper())
     collect_less_often()
     raise SystemExit(
