@@ -21,6 +21,8 @@ from itertools import repeat
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from sqlalchemy import ColumnDefault
+
 from orbit.mysql.literals import Plain, literal
 from orbit.mysql.statement import DIALECT, Statement, Written
 
@@ -152,6 +154,12 @@ class UpdateRows:
         self._convert = _converters(table, self._columns)
         self._guard = guard
         self._head = f"UPDATE {table.name} SET "  # noqa: S608 - as above
+        # A column's `onupdate` must be SQL. It comes last, because it may depend on the new values.
+        self._onupdate = "".join(
+            f", {column.name} = {column.onupdate.arg}"
+            for column in table.c
+            if isinstance(column.onupdate, ColumnDefault)
+        )
 
     def of(self, rows: Sequence[Row]) -> Written:
         """Return the statement for these rows. All keys must be different."""
@@ -166,7 +174,7 @@ class UpdateRows:
         changes = [change for name in self._columns if (change := self._change(name, keys, rows))]
         if not changes:
             raise TypeError("an UPDATE of rows must change at least one column")
-        text = f"{self._head}{', '.join(changes)} WHERE {key} IN ({', '.join(keys)})"
+        text = f"{self._head}{', '.join(changes)}{self._onupdate} WHERE {key} IN ({', '.join(keys)})"
         if self._guard is not None:
             text += f" AND {self._guard} = {_choice(key, keys, [literal(row['was']) for row in rows])}"
         return text

@@ -16,6 +16,7 @@ from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.cause import cause_of
+from orbit.server.records.tables import applications, attempts, audit, queues, tasks
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,7 +32,7 @@ CAUSES: Final = 100
 # A later error code, such as that of a person's decision, replaces the attempt's. MySQL cannot read every number that
 # Orbit accepts, and a result with a cause is small.
 _LAST_ATTEMPT: Final = (
-    "LEFT JOIN attempts AS a FORCE INDEX (uq_attempts_epoch)"
+    f"LEFT JOIN {attempts} AS a FORCE INDEX (uq_attempts_epoch)"
     " ON a.task_id = t.task_id AND a.epoch = t.attempt_count AND a.error_code = t.error_code"
 )
 _RESULT: Final = "IF(OCTET_LENGTH(a.result) < 65536 AND JSON_VALID(a.result), a.result, NULL)"
@@ -39,24 +40,24 @@ _SAID: Final = "a.outcome, " + ", ".join(
     f"JSON_VALUE({_RESULT}, '$.{name}' RETURNING CHAR(256)) AS said_{name}" for name in ("exception", "line", "at")
 )
 _FACTS: Final = f"t.error_code, {_SAID}"
-_RETRY: Final = "FROM audit FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
+_RETRY: Final = f"FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
 
 OF_TASKS: Final = Statement(
     f"""
     SELECT t.task_id, (SELECT details->>'$.new_task_id' {_RETRY} ORDER BY audit_no DESC LIMIT 1), {_FACTS}
-    FROM tasks AS t FORCE INDEX (PRIMARY) {_LAST_ATTEMPT} WHERE t.task_id IN (%s)
+    FROM {tasks} AS t FORCE INDEX (PRIMARY) {_LAST_ATTEMPT} WHERE t.task_id IN (%s)
     """,
     ("task_ids",),
 )
 OF_ATTEMPTS: Final = Statement(
-    f"SELECT a.epoch, a.error_code, {_SAID} FROM attempts AS a WHERE task_id = %s ORDER BY epoch DESC LIMIT %s",
+    f"SELECT a.epoch, a.error_code, {_SAID} FROM {attempts} AS a WHERE task_id = %s ORDER BY epoch DESC LIMIT %s",
     ("task_id", "count"),
 )
 TO_REVIEW: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ q.queue_id, SUM((SELECT 1 {_RETRY} LIMIT 1) IS NULL)
-    FROM queues AS q JOIN applications AS a JOIN LATERAL (
-        SELECT task_id FROM tasks FORCE INDEX (ix_tasks_listed)
+    FROM {queues} AS q JOIN {applications} AS a JOIN LATERAL (
+        SELECT task_id FROM {tasks} FORCE INDEX (ix_tasks_listed)
         WHERE queue_id = q.queue_id AND application_id = a.application_id AND state = 'NEEDS_REVIEW'
         ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
     ) AS t WHERE q.queue_id IN (%s) GROUP BY q.queue_id
@@ -69,7 +70,7 @@ COUNT: Final = Statement(
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL), MAX(t.updated_at),
         t.handler, {_FACTS}
     FROM (
-        SELECT task_id, handler, attempt_count, error_code, updated_at FROM tasks FORCE INDEX (ix_tasks_listed)
+        SELECT task_id, handler, attempt_count, error_code, updated_at FROM {tasks} FORCE INDEX (ix_tasks_listed)
         WHERE queue_id = %s AND application_id = %s AND state = %s
         ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
     ) AS t {_LAST_ATTEMPT}

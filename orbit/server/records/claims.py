@@ -13,6 +13,7 @@ A worker with many capabilities does not ask for each of them; see `decide.backl
 
 The queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -68,7 +69,7 @@ def _heads(key: str) -> Statement:
           CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
           CROSS JOIN LATERAL (
                SELECT task_id, priority, available_at, concurrency_key
-                 FROM tasks FORCE INDEX (ix_tasks_dispatch)
+                 FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key {key} AND priority = level.number
                   AND start_before > UTC_TIMESTAMP(6)
                 ORDER BY {_ORDER}, task_id
@@ -76,7 +77,7 @@ def _heads(key: str) -> Statement:
          WHERE due.available_at <= UTC_TIMESTAMP(6)
          ORDER BY place DESC, due.available_at, due.task_id
          LIMIT %s
-        """,  # noqa: S608 - made of constants
+        """,
         ("capabilities", "queue_id", "first", "count"),
     )
 
@@ -86,15 +87,15 @@ CANDIDATES: Final = _heads("IS NULL")
 HEADS: Final = _heads("= able.concurrency_key")
 """The first tasks of some keys. Each key is given with its capability."""
 _DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
-_FIRST_TURN: Final = f"""(SELECT key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
-             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""  # noqa: S608
+_FIRST_TURN: Final = f"""(SELECT key_turn FROM {tasks} FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
+             ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""
 CANDIDATES_AND_KEYED: Final = Statement(
     f"""
     ({CANDIDATES.text}) UNION ALL
     SELECT able.number - 1, NULL, NULL, NULL
       FROM {_ABLE}
      WHERE {_FIRST_TURN} < {_DELAYED}
-    """,  # noqa: S608 - made of constants
+    """,
     (*CANDIDATES.names, "capabilities", "queue_id"),
 )
 """CANDIDATES, and a row without a time for each capability whose tasks with keys are not all delayed: its number."""
@@ -106,10 +107,10 @@ def _page(ranges: int) -> Statement:
         f"""
         SELECT {_RANK}, available_at, task_id, concurrency_key, handler, handler_version, payload_version, priority,
                available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6)
-          FROM tasks FORCE INDEX (ix_tasks_dispatch)
+          FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
          WHERE queue_id = %s AND state = 'WAITING' AND ({" OR ".join(["handler BETWEEN %s AND %s"] * ranges)})
          LIMIT %s
-        """,  # noqa: S608 - made of constants
+        """,
         ("queue_id", *(f"name_{number}" for number in range(2 * ranges)), "page"),
     )
 
@@ -126,8 +127,8 @@ def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[S
 
 def _priority(direction: str) -> str:
     order = ", ".join(f"{column} {direction}" for column in _ORDER.split(", "))
-    return f"""(SELECT priority FROM tasks FORCE INDEX (ix_tasks_dispatch)
-                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL ORDER BY {order} LIMIT 1)"""  # noqa: S608
+    return f"""(SELECT priority FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
+                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL ORDER BY {order} LIMIT 1)"""
 
 
 SURVEY: Final = Statement(
@@ -135,7 +136,7 @@ SURVEY: Final = Statement(
     SELECT able.number - 1, {_priority("ASC")}, {_priority("DESC")}, NULLIF({_FIRST_TURN}, '~') < {_DELAYED},
            UTC_TIMESTAMP(6)
       FROM {_ABLE}
-    """,  # noqa: S608 - made of constants
+    """,
     ("queue_id", "queue_id", "queue_id", "capabilities"),
 )
 """For each capability: its number, the lowest and the highest priority of its waiting tasks without a key, whether
@@ -145,12 +146,12 @@ LINES: Final = Statement(
     SELECT able.number - 1, head.available_at, head.task_id, UTC_TIMESTAMP(6)
       FROM {_LINES}
       LEFT JOIN LATERAL (
-           SELECT task_id, available_at FROM tasks FORCE INDEX (ix_tasks_dispatch)
+           SELECT task_id, available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
             WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = able.priority
               AND start_before > UTC_TIMESTAMP(6)
             ORDER BY {_ORDER}, task_id
             LIMIT %s) AS head ON TRUE
-    """,  # noqa: S608 - made of constants
+    """,
     ("lines", "queue_id", "first"),
 )
 """The first tasks of some lines, with the number of their line and the time. An empty line has a row without a task."""
@@ -158,14 +159,14 @@ KEYED_PAGE: Final = Statement(
     f"""
     WITH page AS (
          SELECT task_id, concurrency_key, priority, available_at, start_before, key_turn
-           FROM tasks FORCE INDEX (ix_tasks_turn)
+           FROM {tasks} FORCE INDEX (ix_tasks_turn)
           WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
             AND key_turn > %s AND key_turn < {_DELAYED}
           ORDER BY key_turn, task_id
           LIMIT %s),
          found AS (
          SELECT page.*, {_RANK} AS place,
-                EXISTS (SELECT 1 FROM concurrency_permits AS held
+                EXISTS (SELECT 1 FROM {concurrency_permits} AS held
                          WHERE held.queue_id = %s AND held.concurrency_key = page.concurrency_key
                            AND held.attempt_id IS NOT NULL) AS taken
            FROM page),
@@ -179,7 +180,7 @@ KEYED_PAGE: Final = Statement(
     UNION ALL
     (SELECT COUNT(*) OVER (), NULL, key_turn, IF(taken, NULL, concurrency_key)
        FROM found ORDER BY key_turn DESC LIMIT 1)
-    """,  # noqa: S608 - made of constants
+    """,
     (
         *("queue_id", "handler", "handler_version", "payload_version", "after", "page", "queue_id"),
         "count",

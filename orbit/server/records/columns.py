@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from sqlalchemy import Column, String
+from sqlalchemy import Column, Computed, String, literal_column
 from sqlalchemy.dialects.mysql import DATETIME
+
+from orbit.server.records.layout import EMBEDDED
+
+if TYPE_CHECKING:
+    from sqlalchemy import Table
+    from sqlalchemy.types import TypeEngine
 
 OPTIONS: Final[dict[str, Any]] = {
     "mysql_engine": "InnoDB",
@@ -37,3 +43,18 @@ def time_column(name: str, *, nullable: bool = False) -> Column[object]:
 def trace_column(name: str) -> Column[str]:
     """A `TraceContext.text`."""
     return Column(name, String(568, collation="ascii_bin"), nullable=True)
+
+
+def derived_column(name: str, type_: TypeEngine[Any], expression: str, *, nullable: bool = True) -> Column[Any]:
+    """A column that MySQL calculates from the columns before it.
+
+    In an embedded schema, the expression is only the column's default (see `baseline`), so each UPDATE must assign
+    DEFAULT to it, after the other columns. SQLAlchemy and `UpdateRows` do that; raw SQL needs `refresh_derived`.
+    """
+    onupdate = literal_column("DEFAULT", type_) if EMBEDDED else None
+    return Column(name, type_, Computed(expression, persisted=False), nullable=nullable, onupdate=onupdate)
+
+
+def refresh_derived(table: Table) -> str:
+    """Return what must follow the assignments of an UPDATE in raw SQL."""
+    return "".join(f", {column.name} = DEFAULT" for column in table.c if column.onupdate is not None)

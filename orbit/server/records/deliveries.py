@@ -4,6 +4,7 @@ The order of locks is: the subscription's row, then rows of `deliveries` by `del
 locked deliveries, so they never wait for them. Claims of the same subscription wait for the lock of its row, also on
 different nodes, so that its window is never exceeded.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -31,6 +32,7 @@ from sqlalchemy import (
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Phase, Spent, Step
+from orbit.server.records.columns import refresh_derived
 from orbit.server.records.tables import deliveries, events, subscriptions
 
 _D: Final = deliveries.c
@@ -254,8 +256,8 @@ CHANGES: Final[Mapping[Step, Statement]] = MappingProxyType(
 """The UPDATE for each step that a consumer's report causes."""
 
 DELAY: Final = Statement(
-    "UPDATE deliveries SET state = %s, spent = %s, attempts = attempts - %s, lease_until = %s, cause = %s,"
-    " updated_at = %s WHERE delivery_no IN (%s)",
+    f"UPDATE {deliveries} SET state = %s, spent = %s, attempts = attempts - %s, lease_until = %s, cause = %s,"
+    f" updated_at = %s{refresh_derived(deliveries)} WHERE delivery_no IN (%s)",
     ("state", "spent", "returned", "until", "cause", "now", "delivery_nos"),
 )
 """Write a `Delayed`."""
@@ -299,12 +301,12 @@ GRANT: Final = compile_statement(
 
 RETRY: Final = Statement(
     f"""
-    UPDATE deliveries FORCE INDEX (PRIMARY)
+    UPDATE {deliveries} FORCE INDEX (PRIMARY)
     SET state = 'PENDING', attempts = attempts - (spent = {Spent.DELAYED}), cause = NULL,
-        lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)), updated_at = UTC_TIMESTAMP(6)
+        lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)), updated_at = UTC_TIMESTAMP(6){refresh_derived(deliveries)}
     WHERE delivery_no IN (%s) AND state IN ('LEASED', 'PENDING') AND spent >= {Spent.DELAYED}
         AND cause = COALESCE(%s, cause)
-    """,  # noqa: S608 - made of constants
+    """,
     ("delivery_nos", "cause"),
 )
 """Make those due that wait after a release with a delay, with this cause or, for NULL, with any.

@@ -3,6 +3,7 @@
 Each part reads at most MOST entries of one index, so the time does not depend on the size of the tables. Where more are
 waiting, the number is MOST. The server ends a statement after two seconds.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -14,6 +15,16 @@ from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.causes import TO_REVIEW
 from orbit.server.records.subscriptions import RECEIVER
+from orbit.server.records.tables import (
+    applications,
+    attempts,
+    deliveries,
+    namespaces,
+    queues,
+    schedules,
+    subscriptions,
+    tasks,
+)
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -41,11 +52,11 @@ def _tasks(name: str, state: TaskState) -> str:
         JOIN LATERAL (
             SELECT COUNT(*) AS number, MIN(available_at) AS oldest
             FROM (
-                SELECT available_at FROM tasks FORCE INDEX (ix_tasks_dispatch)
+                SELECT available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
                 WHERE queue_id = q.queue_id AND state = '{state.value}' LIMIT {MOST}
             ) AS found
         ) AS {name}
-    """  # noqa: S608 - made of constants
+    """
 
 
 def _deliveries(name: str, phase: Phase) -> str:
@@ -54,24 +65,24 @@ def _deliveries(name: str, phase: Phase) -> str:
         JOIN LATERAL (
             SELECT COUNT(*) AS number, MIN(delivery_no) AS oldest
             FROM (
-                SELECT delivery_no FROM deliveries FORCE INDEX (ix_deliveries_phase)
+                SELECT delivery_no FROM {deliveries} FORCE INDEX (ix_deliveries_phase)
                 WHERE subscription_id = s.subscription_id AND phase = {phase} LIMIT {MOST}
             ) AS found
         ) AS {name}
-    """  # noqa: S608 - made of constants
+    """
 
 
 TASKS: Final = Statement(
     f"""
     SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, {_age("waiting.oldest")},
         waiting.number, leased.number, running.number, review.number
-    FROM queues AS q JOIN namespaces AS n USING (namespace_id)
+    FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id)
         {_tasks("waiting", TaskState.WAITING)}
         {_tasks("leased", TaskState.LEASED)}
         {_tasks("running", TaskState.RUNNING)}
         {_tasks("review", TaskState.NEEDS_REVIEW)}
     LIMIT {QUEUES}
-    """  # noqa: S608 - made of constants
+    """
 )
 """For each queue: its id and name, whether it is paused, the age of its oldest waiting task in seconds or NULL, and the
 number of its tasks in each of TASK_STATES."""
@@ -81,22 +92,22 @@ _ABLE: Final = f"(queue_id, {_CAPABILITY}) = (c.queue_id, c.handler, c.handler_v
 OLDEST: Final = Statement(
     f"""
     WITH c AS (
-        SELECT DISTINCT queue_id, state, {_CAPABILITY} FROM tasks FORCE INDEX (ix_tasks_dispatch)
+        SELECT DISTINCT queue_id, state, {_CAPABILITY} FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
         WHERE queue_id = %s AND state = 'WAITING'
     )
     SELECT {_LIMITED} {_age("MIN(available_at)")} FROM (
         SELECT head.available_at
         FROM c JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS p (number) JOIN LATERAL (
-            SELECT available_at FROM tasks FORCE INDEX (ix_tasks_dispatch)
+            SELECT available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
             WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = p.number
             ORDER BY queue_id, state, {_CAPABILITY}, concurrency_key, priority, available_at LIMIT 1
         ) AS head
         UNION ALL SELECT t.available_at FROM c JOIN LATERAL (
-            SELECT task_id, key_turn FROM tasks FORCE INDEX (ix_tasks_turn) WHERE {_ABLE}
+            SELECT task_id, key_turn FROM {tasks} FORCE INDEX (ix_tasks_turn) WHERE {_ABLE}
             ORDER BY queue_id, {_CAPABILITY}, key_turn LIMIT {KEYED}
-        ) AS keyed STRAIGHT_JOIN tasks AS t ON t.task_id = keyed.task_id AND keyed.key_turn <> '~'
+        ) AS keyed STRAIGHT_JOIN {tasks} AS t ON t.task_id = keyed.task_id AND keyed.key_turn <> '~'
     ) AS found
-    """,  # noqa: S608 - made of constants
+    """,
     ("queue_id",),
 )
 """The age for a queue with more waiting tasks than TASKS reads. Delayed tasks come last in both parts, so they hide no
@@ -107,19 +118,20 @@ DELIVERIES: Final = Statement(
     SELECT {_LIMITED} s.subscription_id, s.queue_id, {_QUEUE}, a.name, {RECEIVER}, s.enabled,
         {_age("first.created_at")}, {_age("first_due.updated_at")}, delayed_.number,
         tried.number + untried.number + due.number, leased.number, expired.number
-    FROM subscriptions AS s JOIN queues AS q USING (queue_id) JOIN namespaces AS n ON n.namespace_id = q.namespace_id
-        JOIN applications AS a ON a.application_id = s.application_id
+    FROM {subscriptions} AS s JOIN {queues} AS q USING (queue_id)
+        JOIN {namespaces} AS n ON n.namespace_id = q.namespace_id
+        JOIN {applications} AS a ON a.application_id = s.application_id
         {_deliveries("tried", Phase.TRIED)}
         {_deliveries("untried", Phase.UNTRIED)}
         {_deliveries("leased", Phase.LEASED)}
         {_deliveries("expired", Phase.EXPIRED)}
         {_deliveries("delayed_", Phase.DELAYED)}
         {_deliveries("due", Phase.DUE)}
-        LEFT JOIN deliveries AS first_due ON first_due.delivery_no = due.oldest
-        LEFT JOIN deliveries AS first ON first.delivery_no
+        LEFT JOIN {deliveries} AS first_due ON first_due.delivery_no = due.oldest
+        LEFT JOIN {deliveries} AS first ON first.delivery_no
             = LEAST(COALESCE(tried.oldest, untried.oldest), COALESCE(untried.oldest, tried.oldest))
     LIMIT {QUEUES}
-    """  # noqa: S608 - made of constants
+    """
 )
 """For each subscription: its id, the id and name of its queue, its application and receiver, whether it is enabled,
 the age of its oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the number of
@@ -128,21 +140,21 @@ its delayed deliveries, and that of the others in each of DELIVERY_STATES."""
 OVERDUE: Final = Statement(
     f"""
     SELECT {_LIMITED} COALESCE(MAX({_age("due.at")}), 0) FROM (
-        SELECT MIN(lease_until) AS at FROM deliveries WHERE state = 'LEASED'
-        UNION ALL SELECT MIN(lease_until) FROM attempts WHERE state = 'LEASED'
-        UNION ALL SELECT MIN(lease_until) FROM attempts WHERE state = 'RUNNING'
-        UNION ALL SELECT MIN(start_before) FROM tasks WHERE state = 'WAITING'
+        SELECT MIN(lease_until) AS at FROM {deliveries} WHERE state = 'LEASED'
+        UNION ALL SELECT MIN(lease_until) FROM {attempts} WHERE state = 'LEASED'
+        UNION ALL SELECT MIN(lease_until) FROM {attempts} WHERE state = 'RUNNING'
+        UNION ALL SELECT MIN(start_before) FROM {tasks} WHERE state = 'WAITING'
     ) AS due
-    """  # noqa: S608 - made of constants
+    """
 )
 """For how many seconds the oldest expired lease or deadline has been waiting for a sweeper."""
 
 SCHEDULES: Final = Statement(
     f"""
-    SELECT {_LIMITED} COUNT(*), COALESCE({_age("(SELECT MIN(due_at) FROM schedules)")}, 0) FROM (
-        SELECT 1 FROM schedules FORCE INDEX (ix_schedules_failing) WHERE last_error IS NOT NULL LIMIT {MOST}
+    SELECT {_LIMITED} COUNT(*), COALESCE({_age(f"(SELECT MIN(due_at) FROM {schedules})")}, 0) FROM (
+        SELECT 1 FROM {schedules} FORCE INDEX (ix_schedules_failing) WHERE last_error IS NOT NULL LIMIT {MOST}
     ) AS failing
-    """  # noqa: S608 - made of constants
+    """
 )
 """The number of failing schedules, and for how many seconds the first due one has been waiting for a node."""
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.server.decide.delivery import Phase
+from orbit.server.records.tables import deliveries
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 COUNTED_MAX: Final = 50_000
 CAUSES_MAX: Final = 100
 
-_OF: Final = "FROM deliveries FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = %s"
+_OF: Final = f"FROM {deliveries} FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = %s"
 _EXPIRED: Final = f"phase = {Phase.EXPIRED}"
 
 BY_CAUSE: Final = Statement(

@@ -2,6 +2,7 @@
 
 A task that an older node has written has neither in its row. Its key is in the receipt of its submission.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -17,16 +18,16 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 ORIGIN: Final = Statement(
-    """
+    f"""
     WITH RECURSIVE earlier (task_id, retry_of, operation_key, labels, depth) AS (
-        SELECT task_id, retry_of, operation_key, labels, 0 FROM tasks WHERE task_id = %s
+        SELECT task_id, retry_of, operation_key, labels, 0 FROM {tasks} WHERE task_id = %s
         UNION ALL
         SELECT t.task_id, t.retry_of, t.operation_key, t.labels, e.depth + 1
-        FROM earlier AS e JOIN tasks AS t FORCE INDEX (PRIMARY) ON t.task_id = e.retry_of
+        FROM earlier AS e JOIN {tasks} AS t FORCE INDEX (PRIMARY) ON t.task_id = e.retry_of
         WHERE e.operation_key IS NULL AND e.depth < 100
     )
     SELECT COALESCE(e.operation_key, o.operation_key), e.labels
-    FROM earlier AS e LEFT JOIN operations AS o FORCE INDEX (ix_operations_resource)
+    FROM earlier AS e LEFT JOIN {operations} AS o FORCE INDEX (ix_operations_resource)
         ON o.resource_id = e.task_id AND o.kind = 'tasks.submit'
     ORDER BY e.depth DESC LIMIT 1
     """,

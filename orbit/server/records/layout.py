@@ -1,6 +1,7 @@
 """Whether this process uses Orbit's own database, or is a guest in an application's.
 
-Statements are compiled when their modules are imported, so the choice holds for the whole process.
+Statements are compiled when their modules are imported, so the choice holds for the whole process. In raw SQL, format
+the table from `tables` into the text: `f"SELECT … FROM {tasks}"`.
 """
 
 from __future__ import annotations
@@ -9,7 +10,12 @@ import os
 from typing import Final
 
 VARIABLE: Final = "ORBIT_TABLES"
-EMBEDDED: Final = os.environ.get(VARIABLE) == "embedded"
+_CHOSEN: Final = os.environ.get(VARIABLE) or "separate"
+if _CHOSEN not in {"separate", "embedded"}:
+    # This happens during an import, where no command could catch an error and print it.
+    raise SystemExit(f"Error: {VARIABLE} must be 'separate' or 'embedded', not {_CHOSEN!r}")
+
+EMBEDDED: Final = _CHOSEN == "embedded"
 PREFIX: Final = "orbit_"
 """Begins the name of each embedded table, because applications have their own `tasks`, `events` and `schedules`."""
 
@@ -17,3 +23,6 @@ PREFIX: Final = "orbit_"
 def table_name(name: str) -> str:
     """Return what a table is called in this process's database."""
     return PREFIX + name if EMBEDDED else name
+
+
+VERSION_TABLE: Final = table_name("alembic_version")

@@ -7,6 +7,7 @@ statement that can be repeated. So after a failure, just run the migration again
 The comment of `alembic_version` names the oldest revision whose nodes can use the schema. So a node can judge a
 revision that it has never heard of.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -32,6 +33,8 @@ from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
+from orbit.server.records import baseline
+from orbit.server.records.layout import EMBEDDED, VERSION_TABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -55,10 +58,11 @@ TABLE_ACCESS_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
 
 _HARM: Final = "this migration harms running nodes of 0.1.0: they stop being ready, and their tasks can fail"
+_MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
 _DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")
 _CURRENT: Final = text(
     "SELECT version_num, (SELECT table_comment FROM information_schema.tables"
-    " WHERE table_schema = DATABASE() AND table_name = 'alembic_version') FROM alembic_version"
+    f" WHERE table_schema = DATABASE() AND table_name = '{VERSION_TABLE}') FROM {VERSION_TABLE}"
 )
 _NODE_CONNECTIONS: Final = (
     "SELECT COUNT(*) FROM information_schema.processlist JOIN performance_schema.{} ON processlist_id = id"
@@ -114,7 +118,8 @@ def migrate(
     engine = create_engine("mysql+pymysql://", creator=open_connection, poolclass=NullPool)
     try:
         with engine.connect() as connection, _locked(connection, target, lock_timeout_s):
-            if MigrationContext.configure(connection).get_current_revision() is not None:
+            context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
+            if context.get_current_revision() is not None:
                 found, comment = connection.execute(_CURRENT).one()
                 if is_compatible(head_revision(), found, comment):
                     return
@@ -125,7 +130,9 @@ def migrate(
                             " again, or accept the harm with --force"
                         )
                     warn(f"{_HARM}; stop any that still run")
-            elif is_oceanbase(connection.exec_driver_sql(READ_VERSION).scalar_one()):
+            elif EMBEDDED:
+                _create_embedded(connection)
+            elif _is_oceanbase(connection):
                 _create_baseline(connection)
             config = alembic_config()
             config.attributes["connection"] = connection
@@ -161,7 +168,7 @@ async def check_schema(pool: LanePool) -> None:
     if len(found) != 1 or not all(is_compatible(head_revision(), *row) for row in found.items()):
         raise UnknownSchema(
             f"the database has schema revision {', '.join(found) or 'none'}, but this version needs {head_revision()};"
-            " run orbit-admin migrate in the same version"
+            f" run {_MIGRATE} in the same version"
         )
 
 
@@ -192,6 +199,22 @@ def _locked(connection: Connection, dsn: DSN, timeout_s: int) -> Iterator[None]:
         if not connection.invalidated:
             with suppress(DBAPIError):
                 connection.scalar(_UNLOCK, {"name": lock_name(dsn)})
+
+
+def _is_oceanbase(connection: Connection) -> bool:
+    return is_oceanbase(connection.exec_driver_sql(READ_VERSION).scalar_one())
+
+
+def _create_embedded(connection: Connection) -> None:
+    if _is_oceanbase(connection):
+        raise MigrationError("an embedded Orbit needs MySQL; with OceanBase, run a separate Orbit")
+    if taken := baseline.taken_names(connection):
+        raise MigrationError(
+            f"Orbit needs the table names {', '.join(taken)}, but the database already has them, without"
+            f" {VERSION_TABLE}. Nothing was changed. If they are Orbit's, load the complete backup; if they are your"
+            " own, rename them or run a separate Orbit"
+        )
+    baseline.create(connection)
 
 
 def _create_baseline(connection: Connection) -> None:

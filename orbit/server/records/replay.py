@@ -13,7 +13,7 @@ from sqlalchemy import bindparam, select
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
-from orbit.server.records.tables import tasks
+from orbit.server.records.tables import deliveries, events, queue_removals, queues, removed_deliveries, tasks
 
 COUNT_MAX: Final = 500_000
 
@@ -21,16 +21,17 @@ _RANGES: Final = {
     ReplaySource.ACKNOWLEDGED: ((0, "ACKED"),),
     ReplaySource.SUBSCRIBED: ((0, "ACKED"), (0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED")),
 }
-_DELIVERIES: Final = "deliveries FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
-_TASKS: Final = "tasks FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s"
+_DELIVERIES: Final = f"{deliveries} FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
+_TASKS: Final = f"{tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s"
 _EVENTS: Final = (
-    "events AS e FORCE INDEX ({}) LEFT JOIN deliveries AS d FORCE INDEX (uq_deliveries_event)"
+    f"{events} AS e FORCE INDEX ({{}}) LEFT JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)"
     " ON d.subscription_id = %s AND d.event_id = e.event_id"
 )
 _VISIBLE: Final = (
     "e.queue_id = %s AND IF(d.state IS NULL, e.event_type IN (%s)"
     # Without the LIMIT, OceanBase makes this a join, and may read all tasks for it.
-    " AND (SELECT t.application_id FROM tasks AS t WHERE t.task_id = e.task_id LIMIT 1) = %s, d.state <> 'DISCARDED')"
+    f" AND (SELECT t.application_id FROM {tasks} AS t WHERE t.task_id = e.task_id LIMIT 1) = %s,"
+    " d.state <> 'DISCARDED')"
 )
 _VIEWER: Final = ("subscription_id", "queue_id", "event_types", "application_id")
 
@@ -44,7 +45,7 @@ def _deliveries(ranges: tuple[tuple[int, str], ...]) -> Statement:
     return Statement(
         f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.delivery_no FROM ({merged}) AS d"
         # For a plain join, OceanBase may read all events.
-        " JOIN LATERAL (SELECT event_id, occurred_at FROM events WHERE event_id = d.event_id LIMIT 1) AS e"
+        f" JOIN LATERAL (SELECT event_id, occurred_at FROM {events} WHERE event_id = d.event_id LIMIT 1) AS e"
         " ORDER BY d.delivery_no LIMIT %s",
         (*("subscription_id", "number", "page") * len(ranges), "page"),
     )
@@ -92,16 +93,17 @@ SIZES: Final = Statement(
     f"SELECT e.event_id, LENGTH(e.event) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE} AND e.event_id IN (%s)",
     (*_VIEWER, "event_ids"),
 )
-TEXTS: Final = Statement("SELECT event_id, event FROM events WHERE event_id IN (%s)", ("event_ids",))
+TEXTS: Final = Statement(f"SELECT event_id, event FROM {events} WHERE event_id IN (%s)", ("event_ids",))
 REMOVED_UNTIL: Final = Statement(
     "SELECT COALESCE(r.removed_until, IF(q.created_at < UTC_TIMESTAMP(6) - INTERVAL q.retention_days DAY,"
     " UTC_TIMESTAMP(6) - INTERVAL q.retention_days DAY, NULL))"
-    " FROM queues AS q LEFT JOIN queue_removals AS r USING (queue_id) WHERE q.queue_id = %s",
+    f" FROM {queues} AS q LEFT JOIN {queue_removals} AS r USING (queue_id) WHERE q.queue_id = %s",
     ("queue_id",),
 )
 """How far retention has come. Releases before 0.2.0 left no record, so without one the queue's setting tells."""
 REMOVED: Final = Statement(
-    "SELECT event_id, occurred_at FROM removed_deliveries WHERE subscription_id = %s ORDER BY acked_at DESC LIMIT 300",
+    f"SELECT event_id, occurred_at FROM {removed_deliveries} WHERE subscription_id = %s"
+    " ORDER BY acked_at DESC LIMIT 300",
     ("subscription_id",),
 )
 """There are more than `retention.REMEMBERED` if the first of them was acknowledged together with others."""

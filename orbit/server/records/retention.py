@@ -1,4 +1,5 @@
 """The SQL to find finished tasks that a queue does not keep any longer, and to delete them with all their rows."""
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -14,7 +15,9 @@ from orbit.server.records.tables import (
     events,
     evidence,
     operations,
+    queue_removals,
     queues,
+    removed_deliveries,
     subscriptions,
     tasks,
     worker_instances,
@@ -75,8 +78,8 @@ REMOVABLE: Final = compile_statement(_REMOVABLE)
 """Those of some tasks whose events are all acknowledged or discarded. A finished task never changes again."""
 LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(skip_locked=True))
 NOTE_REMOVAL: Final = Statement(
-    "INSERT INTO queue_removals (queue_id, removed_until)"
-    " SELECT %s, newest FROM (SELECT MAX(updated_at) AS newest FROM tasks WHERE task_id IN (%s)) AS removed"
+    f"INSERT INTO {queue_removals} (queue_id, removed_until)"
+    f" SELECT %s, newest FROM (SELECT MAX(updated_at) AS newest FROM {tasks} WHERE task_id IN (%s)) AS removed"
     " ON DUPLICATE KEY UPDATE removed_until = GREATEST(removed_until, newest)",
     ("queue_id", "task_ids"),
 )
@@ -86,19 +89,21 @@ REMEMBERED: Final = 100
 """A consumer whose database went back lacks the last one. More are kept, because it may have stored them in another
 order than it has acknowledged them."""
 REMEMBER: Final = Statement(
-    "INSERT INTO removed_deliveries (subscription_id, acked_at, event_id, occurred_at)"
+    f"INSERT INTO {removed_deliveries} (subscription_id, acked_at, event_id, occurred_at)"
     " SELECT d.subscription_id, COALESCE(d.acked_at, d.updated_at), d.event_id, e.occurred_at"
-    " FROM deliveries AS d STRAIGHT_JOIN events AS e USING (event_id) WHERE d.delivery_no IN (%s) AND d.state = 'ACKED'"
+    f" FROM {deliveries} AS d STRAIGHT_JOIN {events} AS e USING (event_id)"
+    " WHERE d.delivery_no IN (%s) AND d.state = 'ACKED'"
     " ON DUPLICATE KEY UPDATE occurred_at = e.occurred_at",
     ("delivery_nos",),
 )
 FIRST_REMEMBERED: Final = Statement(
-    "SELECT subscription_id, (SELECT acked_at FROM removed_deliveries AS r WHERE r.subscription_id = s.subscription_id"  # noqa: S608 - constant
-    f" ORDER BY acked_at DESC LIMIT {REMEMBERED - 1}, 1) FROM subscriptions AS s WHERE queue_id = %s",
+    f"SELECT subscription_id, (SELECT acked_at FROM {removed_deliveries} AS r"
+    " WHERE r.subscription_id = s.subscription_id"
+    f" ORDER BY acked_at DESC LIMIT {REMEMBERED - 1}, 1) FROM {subscriptions} AS s WHERE queue_id = %s",
     ("queue_id",),
 )
 FORGET: Final = Statement(
-    "DELETE FROM removed_deliveries WHERE subscription_id = %s AND acked_at < %s", ("subscription_id", "before")
+    f"DELETE FROM {removed_deliveries} WHERE subscription_id = %s AND acked_at < %s", ("subscription_id", "before")
 )
 
 EVENTS: Final = compile_statement(select(events.c.event_id).where(events.c.task_id.in_(_TASK_IDS)))
@@ -128,15 +133,15 @@ REMOVE: Final = {
 """One DELETE for each table, in the order of locks."""
 
 RECEIPTS: Final = Statement(
-    """
+    f"""
     SELECT o.namespace_id, o.application_id, o.kind, o.operation_key,
            o.kind LIKE 'tasks.%%' AND o.created_at < UTC_TIMESTAMP(6) - INTERVAL 1 DAY AND t.task_id IS NULL
-      FROM (SELECT * FROM operations FORCE INDEX (PRIMARY)
+      FROM (SELECT * FROM {operations} FORCE INDEX (PRIMARY)
              WHERE namespace_id > %s OR (namespace_id = %s AND (application_id > %s OR (application_id = %s
                    AND (kind > %s OR (kind = %s AND operation_key > %s)))))
              ORDER BY namespace_id, application_id, kind, operation_key
              LIMIT %s) AS o
-      LEFT JOIN tasks AS t ON t.task_id = o.resource_id
+      LEFT JOIN {tasks} AS t ON t.task_id = o.resource_id
      ORDER BY o.namespace_id, o.application_id, o.kind, o.operation_key
     """,
     ("namespace_id", "namespace_id", "application_id", "application_id", "kind", "kind", "operation_key", "page"),

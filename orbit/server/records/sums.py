@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from orbit.mysql.statement import Statement
+from orbit.server.records.tables import applications, attempts, queues, sum_watermarks, task_sums, tasks
 
 PERIODS: Final = {"hour": (300, 12), "day": (3_600, 24)}
 """The length in seconds and the number of the periods that make up the last hour, and the last day."""
@@ -25,8 +26,8 @@ def first_period(window: str, until: datetime) -> datetime:
 
 
 # Not a GROUP BY: with old statistics, MySQL would read the whole index for it.
-_OF_PAIR: Final = """
-    FROM tasks FORCE INDEX (ix_tasks_listed) WHERE queue_id = q.queue_id AND application_id = a.application_id
+_OF_PAIR: Final = f"""
+    FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = q.queue_id AND application_id = a.application_id
 """
 _NEWEST: Final = " UNION ALL ".join(
     f"(SELECT state, updated_at {_OF_PAIR} AND state = '{state}'"
@@ -37,24 +38,24 @@ STREAMS: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ STRAIGHT_JOIN
         q.queue_id, a.application_id, newest.state, newest.updated_at, w.counted_until
-    FROM queues AS q JOIN applications AS a JOIN LATERAL (SELECT 1 {_OF_PAIR} LIMIT 1) AS found
+    FROM {queues} AS q JOIN {applications} AS a JOIN LATERAL (SELECT 1 {_OF_PAIR} LIMIT 1) AS found
         JOIN LATERAL ({_NEWEST}) AS newest
-        LEFT JOIN sum_watermarks AS w ON w.name = CONCAT_WS(' ', q.queue_id, a.application_id, newest.state)
+        LEFT JOIN {sum_watermarks} AS w ON w.name = CONCAT_WS(' ', q.queue_id, a.application_id, newest.state)
     """
 )
 """A stream is an application's tasks in one queue and state, which the index has in the order of time. This lists those
 of ended tasks, with the time of their newest task and their watermark."""
 
-WATERMARK: Final = Statement("SELECT counted_until FROM sum_watermarks WHERE name = %s", ("name",))
+WATERMARK: Final = Statement(f"SELECT counted_until FROM {sum_watermarks} WHERE name = %s", ("name",))
 ADVANCE: Final = Statement(
-    "INSERT INTO sum_watermarks (name, counted_until) VALUES (%s, %s) AS new"
-    " ON DUPLICATE KEY UPDATE counted_until = GREATEST(sum_watermarks.counted_until, new.counted_until)",
+    f"INSERT INTO {sum_watermarks} (name, counted_until) VALUES (%s, %s) AS new"
+    f" ON DUPLICATE KEY UPDATE counted_until = GREATEST({sum_watermarks}.counted_until, new.counted_until)",
     ("name", "until"),
 )
 """Lock a watermark, and move it forward if it is earlier."""
 
-_RANGE: Final = """
-    FROM tasks FORCE INDEX (ix_tasks_listed)
+_RANGE: Final = f"""
+    FROM {tasks} FORCE INDEX (ix_tasks_listed)
     WHERE queue_id = %s AND application_id = %s AND state = %s AND updated_at >= %s AND updated_at < %s
 """
 _RANGE_NAMES: Final = ("queue_id", "application_id", "state", "since", "until")
@@ -69,7 +70,7 @@ STEP_END: Final = Statement(
 # an INTERVAL of microseconds overflows after 35 minutes.
 ADD: Final = Statement(
     f"""
-    INSERT INTO task_sums
+    INSERT INTO {task_sums}
         (period_s, begins_at, queue_id, handler, state, ended, started, waited_ms, waited_max_ms, ran_ms, ran_max_ms)
     SELECT * FROM (
         SELECT p.length_s, DATE(t.updated_at) + INTERVAL
@@ -83,7 +84,7 @@ ADD: Final = Statement(
         ) AS t JOIN LATERAL (
             SELECT MIN(GREATEST(0, TIMESTAMPDIFF(MICROSECOND, t.due_at, started_at))) DIV 1000 AS waited,
                 SUM(TIMESTAMPDIFF(MICROSECOND, started_at, ended_at)) DIV 1000 AS ran
-            FROM attempts FORCE INDEX (uq_attempts_epoch) WHERE task_id = t.task_id
+            FROM {attempts} FORCE INDEX (uq_attempts_epoch) WHERE task_id = t.task_id
         ) AS a STRAIGHT_JOIN (VALUES {", ".join(f"ROW({one})" for one, _ in PERIODS.values())}) AS p (length_s)
         GROUP BY p.length_s, period, t.queue_id, t.handler, t.state
     ) AS new
@@ -96,7 +97,7 @@ ADD: Final = Statement(
 """Add a part of a stream to the sums. In READ COMMITTED, this locks no task and no attempt."""
 
 FORGET: Final = Statement(
-    "DELETE FROM task_sums WHERE period_s = %s AND begins_at < %s LIMIT %s", ("period_s", "before", "step")
+    f"DELETE FROM {task_sums} WHERE period_s = %s AND begins_at < %s LIMIT %s", ("period_s", "before", "step")
 )
 
 _IN_DAY: Final = f"period_s = {PERIODS['day'][0]} AND begins_at >= %s"
@@ -107,9 +108,9 @@ SHOWN: Final = Statement(
     FROM (
         SELECT queue_id, handler, COUNT(*) OVER () AS handlers, SUM(ended) AS tasks,
             SUM(IF(state IN ('FAILED', 'NEEDS_REVIEW'), ended, 0)) AS bad
-        FROM task_sums WHERE {_IN_DAY} GROUP BY queue_id, handler
+        FROM {task_sums} WHERE {_IN_DAY} GROUP BY queue_id, handler
         ORDER BY bad DESC, tasks DESC, handler, queue_id LIMIT {HANDLERS}
-    ) AS top JOIN task_sums USING (queue_id, handler)
+    ) AS top JOIN {task_sums} USING (queue_id, handler)
     WHERE ({_IN_DAY}) OR (period_s = {PERIODS["hour"][0]} AND begins_at >= %s)
     ORDER BY bad DESC, tasks DESC, handler, queue_id
     """,

@@ -14,7 +14,6 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
-    Computed,
     Index,
     Integer,
     MetaData,
@@ -27,12 +26,21 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TINYINT
 
-from orbit.server.records.columns import OPTIONS, digest_column, id_column, time_column, time_key, trace_column
+from orbit.server.records.columns import (
+    OPTIONS,
+    derived_column,
+    digest_column,
+    id_column,
+    time_column,
+    time_key,
+    trace_column,
+)
+from orbit.server.records.layout import table_name
 
 metadata: Final = MetaData()
 
 applications: Final = Table(
-    "applications",
+    table_name("applications"),
     metadata,
     id_column("application_id", primary_key=True),
     Column("name", String(64), nullable=False, unique=True),
@@ -40,7 +48,7 @@ applications: Final = Table(
     **OPTIONS,
 )
 namespaces: Final = Table(
-    "namespaces",
+    table_name("namespaces"),
     metadata,
     id_column("namespace_id", primary_key=True),
     Column("name", String(64), nullable=False, unique=True),
@@ -48,7 +56,7 @@ namespaces: Final = Table(
     **OPTIONS,
 )
 queues: Final = Table(
-    "queues",
+    table_name("queues"),
     metadata,
     id_column("queue_id", primary_key=True),
     id_column("namespace_id"),
@@ -68,7 +76,7 @@ queues: Final = Table(
     **OPTIONS,
 )
 credentials: Final = Table(
-    "credentials",
+    table_name("credentials"),
     metadata,
     id_column("credential_id", primary_key=True),
     id_column("application_id"),
@@ -82,7 +90,7 @@ credentials: Final = Table(
     **OPTIONS,
 )
 tasks: Final = Table(
-    "tasks",
+    table_name("tasks"),
     metadata,
     id_column("task_id", primary_key=True),
     id_column("namespace_id"),
@@ -120,22 +128,19 @@ tasks: Final = Table(
     time_column("updated_at"),
     time_column("completed_at", nullable=True),
     # No attempt may start after this time: the earlier one of the deadline and the latest start.
-    Column(
+    derived_column(
         "start_before",
         DATETIME(fsp=6),
-        Computed("LEAST(deadline_at, COALESCE(latest_start_at, deadline_at))", persisted=False),
+        "LEAST(deadline_at, COALESCE(latest_start_at, deadline_at))",
         nullable=False,
     ),
     # Sorts waiting tasks with a key: first those without a delay, by key, and then the others, by the second in which
     # they are due. All other tasks come last and share one value, so their changes do not touch the index.
-    Column(
+    derived_column(
         "key_turn",
         String(144),
-        Computed(
-            "IF(state = 'WAITING' AND concurrency_key IS NOT NULL,"
-            " CONCAT(IF(available_at > updated_at, TO_SECONDS(available_at), 0), ' ', concurrency_key), '~')",
-            persisted=False,
-        ),
+        "IF(state = 'WAITING' AND concurrency_key IS NOT NULL,"
+        " CONCAT(IF(available_at > updated_at, TO_SECONDS(available_at), 0), ' ', concurrency_key), '~')",
     ),
     Index("ix_tasks_turn", "queue_id", "handler", "handler_version", "payload_version", "key_turn"),
     # For lists of tasks by state, the longest in the state first.
@@ -158,7 +163,7 @@ tasks: Final = Table(
 )
 operations: Final = Table(
     # Receipts of HTTP operations, by the caller's Idempotency-Key.
-    "operations",
+    table_name("operations"),
     metadata,
     id_column("namespace_id", primary_key=True),
     id_column("application_id", primary_key=True),
@@ -171,7 +176,7 @@ operations: Final = Table(
     **OPTIONS,
 )
 events: Final = Table(
-    "events",
+    table_name("events"),
     metadata,
     id_column("event_id", primary_key=True),
     id_column("queue_id"),
@@ -185,7 +190,7 @@ events: Final = Table(
     **OPTIONS,
 )
 subscriptions: Final = Table(
-    "subscriptions",
+    table_name("subscriptions"),
     metadata,
     id_column("subscription_id", primary_key=True),
     id_column("namespace_id"),
@@ -204,7 +209,7 @@ subscriptions: Final = Table(
     **OPTIONS,
 )
 deliveries: Final = Table(
-    "deliveries",
+    table_name("deliveries"),
     metadata,
     # The order of creation and of delivery. The public id is delivery_id.
     Column("delivery_no", BIGINT(unsigned=True), primary_key=True, autoincrement=True),
@@ -224,23 +229,20 @@ deliveries: Final = Table(
     time_column("created_at"),
     time_column("updated_at"),
     # Whether it takes a place in the window for nodes that know no delays. Lists by state use it too.
-    Column(
+    derived_column(
         "in_window",
         TINYINT(1),
-        Computed("state IN ('LEASED', 'EXPIRED') OR (state = 'PENDING' AND attempts > 0)", persisted=False),
+        "state IN ('LEASED', 'EXPIRED') OR (state = 'PENDING' AND attempts > 0)",
         nullable=False,
     ),
     Column("cause", String(200)),  # a consumer's text, from the last release with a delay that had one
     # See `decide.delivery.Phase`. MySQL calculates it, so it is also right in rows that older nodes change.
-    Column(
+    derived_column(
         "phase",
-        TINYINT,
-        Computed(
-            "CASE state WHEN 'LEASED' THEN IF(spent > 1, 4, 2) WHEN 'PENDING' THEN"
-            " IF(spent > 1 OR (cause IS NOT NULL AND lease_until IS NULL), 5, IF(attempts > 0, 3, 0))"
-            " WHEN 'EXPIRED' THEN 1 END",
-            persisted=False,
-        ),
+        TINYINT(),
+        "CASE state WHEN 'LEASED' THEN IF(spent > 1, 4, 2) WHEN 'PENDING' THEN"
+        " IF(spent > 1 OR (cause IS NOT NULL AND lease_until IS NULL), 5, IF(attempts > 0, 3, 0))"
+        " WHEN 'EXPIRED' THEN 1 END",
     ),
     UniqueConstraint("delivery_id", name="uq_deliveries_id"),
     UniqueConstraint("subscription_id", "event_id", name="uq_deliveries_event"),
@@ -252,7 +254,7 @@ deliveries: Final = Table(
 
 
 attempts: Final = Table(
-    "attempts",
+    table_name("attempts"),
     metadata,
     id_column("attempt_id", primary_key=True),
     id_column("task_id"),
@@ -284,7 +286,7 @@ attempts: Final = Table(
 )
 evidence: Final = Table(
     # Reports that arrived after the attempt had lost its lease. They are for people and do not change the task.
-    "evidence",
+    table_name("evidence"),
     metadata,
     id_column("attempt_id", primary_key=True),
     id_column("message_id", primary_key=True),
@@ -298,7 +300,7 @@ evidence: Final = Table(
 )
 worker_receipts: Final = Table(
     # Receipts of worker messages, by instance and message id.
-    "worker_receipts",
+    table_name("worker_receipts"),
     metadata,
     id_column("instance_id", primary_key=True),
     id_column("attempt_id"),
@@ -311,7 +313,7 @@ worker_receipts: Final = Table(
     **OPTIONS,
 )
 worker_instances: Final = Table(
-    "worker_instances",
+    table_name("worker_instances"),
     metadata,
     id_column("instance_id", primary_key=True),
     # Values from the first hello, which never change.
@@ -337,7 +339,7 @@ worker_instances: Final = Table(
 )
 concurrency_permits: Final = Table(
     # Only one attempt at a time for each key of a queue. The token grows with each holder, to recognise an older one.
-    "concurrency_permits",
+    table_name("concurrency_permits"),
     metadata,
     id_column("queue_id", primary_key=True),
     Column("concurrency_key", String(128), primary_key=True),
@@ -348,7 +350,7 @@ concurrency_permits: Final = Table(
 )
 queue_starts: Final = Table(
     # The number of starts in each window. The first start in a window deletes the rows of old windows.
-    "queue_starts",
+    table_name("queue_starts"),
     metadata,
     id_column("queue_id", primary_key=True),
     time_key("window_start"),
@@ -357,7 +359,7 @@ queue_starts: Final = Table(
 )
 queue_removals: Final = Table(
     # When the newest task that retention has removed was finished. Not in `queues`, whose rows every ledger locks.
-    "queue_removals",
+    table_name("queue_removals"),
     metadata,
     id_column("queue_id", primary_key=True),
     time_column("removed_until"),
@@ -365,7 +367,7 @@ queue_removals: Final = Table(
 )
 removed_deliveries: Final = Table(
     # Of the acknowledged deliveries that retention has removed, the last few of each subscription.
-    "removed_deliveries",
+    table_name("removed_deliveries"),
     metadata,
     id_column("subscription_id", primary_key=True),
     Column("acked_at", DATETIME(fsp=6), primary_key=True),
@@ -375,7 +377,7 @@ removed_deliveries: Final = Table(
 )
 task_sums: Final = Table(
     # The tasks that ended in a period; see `services.sums`. The times are of those that were `started`.
-    "task_sums",
+    table_name("task_sums"),
     metadata,
     Column("period_s", Integer, primary_key=True, autoincrement=False),
     time_key("begins_at"),
@@ -387,14 +389,14 @@ task_sums: Final = Table(
     **OPTIONS,
 )
 sum_watermarks: Final = Table(
-    "sum_watermarks",
+    table_name("sum_watermarks"),
     metadata,
     Column("name", String(96, collation="ascii_bin"), primary_key=True),
     time_column("counted_until"),
     **OPTIONS,
 )
 schedules: Final = Table(
-    "schedules",
+    table_name("schedules"),
     metadata,
     id_column("schedule_id", primary_key=True),
     id_column("namespace_id"),
@@ -427,7 +429,7 @@ schedules: Final = Table(
     **OPTIONS,
 )
 audit: Final = Table(
-    "audit",
+    table_name("audit"),
     metadata,
     Column("audit_no", BIGINT(unsigned=True), primary_key=True, autoincrement=True),
     id_column("namespace_id"),

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pymysql
 
 from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.platform.layout import in_layout
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -28,7 +29,7 @@ class Session:
 
     async def sql(self, text: str, *values: Any) -> list[tuple[Any, ...]]:
         """Run a statement and return its rows."""
-        await asyncio.to_thread(self.cursor.execute, text, values or None)
+        await asyncio.to_thread(self.cursor.execute, in_layout(text), values or None)
         return list(self.cursor.fetchall())
 
 
@@ -63,5 +64,5 @@ async def disconnect(dsn: DSN, user: str) -> None:
 
 def _run(dsn: DSN, text: str, values: tuple[Any, ...]) -> tuple[list[str], list[tuple[Any, ...]]]:
     with admin_cursor(dsn) as cursor:
-        cursor.execute(text, values or None)
+        cursor.execute(in_layout(text), values or None)
         return [column[0] for column in cursor.description or ()], list(cursor.fetchall())

@@ -28,6 +28,7 @@ from orbit.server.services.events import deliveries, subscriptions
 from orbit.server.services.events.deliveries import Given
 from orbit.server.services.tasks import submit
 from orbit.server.wake import Wake
+from tests.support.platform.layout import in_layout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -154,7 +155,7 @@ class Shop:
         """Run a query and return its rows."""
 
         async def work(tx: Transaction) -> list[tuple[Any, ...]]:
-            return await tx.fetch(Statement(query.replace("%", "%%")))
+            return await tx.fetch(Statement(in_layout(query).replace("%", "%%")))
 
         return await self.platform.pool.read(work, budget_s=BUDGET_S)
 
@@ -162,7 +163,7 @@ class Shop:
         """Run a statement that writes. Return the number of rows that it matched."""
 
         async def work(tx: Transaction) -> int:
-            return (await tx.execute(Statement(text.replace("%", "%%")))).rowcount
+            return (await tx.execute(Statement(in_layout(text).replace("%", "%%")))).rowcount
 
         return await self.platform.pool.run(work, budget_s=BUDGET_S)
 
@@ -185,8 +186,10 @@ def event_text(leased: Delivery) -> str:
 
 def _leases_over(subscription_id: str) -> Statement:
     return Statement(
-        "UPDATE deliveries SET lease_until = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND "
-        f"WHERE subscription_id = '{subscription_id}' AND state = 'LEASED'"
+        in_layout(
+            "UPDATE deliveries SET lease_until = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND "
+            f"WHERE subscription_id = '{subscription_id}' AND state = 'LEASED'"
+        )
     )
 
 

@@ -10,7 +10,9 @@ from sqlalchemy import text
 
 from bench.harness.meters import statements
 from orbit.mysql.statement import Statement, compile_statement
+from orbit.server.records.layout import table_name
 from tests.support.database import admin
+from tests.support.platform.layout import in_layout
 from tests.support.processes.waiting import eventually
 
 if TYPE_CHECKING:
@@ -27,7 +29,7 @@ DEADLINE_S = 10.0
 @lru_cache
 def sql(statement: str) -> Statement:
     """Prepare a statement, with :name for its parameters."""
-    return compile_statement(text(statement))
+    return compile_statement(text(in_layout(statement)))
 
 
 async def rows(node: Node, statement: str, **parameters: Any) -> list[tuple[Any, ...]]:
@@ -48,7 +50,7 @@ async def waiting_for_lock(mysql: MySQLServer, dsn: DSN, table: str) -> None:
         "SELECT 1 FROM performance_schema.data_lock_waits w JOIN performance_schema.data_locks l"
         " ON l.engine_lock_id = w.requesting_engine_lock_id WHERE l.object_schema = %s AND l.object_name = %s"
     )
-    await eventually(lambda: admin.sql(mysql.admin, waits, dsn.database, table))
+    await eventually(lambda: admin.sql(mysql.admin, waits, dsn.database, table_name(table)))
 
 
 async def statement_counts(mysql: MySQLServer, dsn: DSN) -> Counter[str]:

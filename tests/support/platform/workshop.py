@@ -19,6 +19,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Outcome
 from orbit.protocol.worker.frames import Capacity
+from orbit.server.records.layout import table_name
 from orbit.server.records.tables import metadata
 from orbit.server.services.tasks import submit
 from orbit.server.services.workers import assignments, attempts, claim, expiry, instances, situation
@@ -132,7 +133,7 @@ class Workshop:
 
     async def table(self, table: str, **where: str) -> list[dict[str, Any]]:
         """Rows of a table, by column name."""
-        names = metadata.tables[table].c.keys()
+        names = metadata.tables[table_name(table)].c.keys()
         condition = " AND ".join(f"{name} = :{name}" for name in where) or "1 = 1"
         found = await self.sql(f"SELECT {', '.join(names)} FROM {table} WHERE {condition}", **where)
         return [dict(zip(names, row, strict=True)) for row in found]

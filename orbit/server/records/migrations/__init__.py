@@ -6,5 +6,7 @@ revision. `tables.py` has the result of all revisions, and a test compares both.
 backup instead. A new revision only adds, because older nodes go on using the schema.
 
 OceanBase begins with `oceanbase.sql`. Each later revision must run on both engines; see `present.collation`.
+An embedded schema begins with `records.baseline`. So each revision after 0043 names its table with `layout.table_name`,
+does nothing if its change is already there, and adds no generated column.
 Only `records.migrate` runs the revisions.
 """

@@ -10,9 +10,11 @@ import pytest
 from orbit.mysql.statement import Statement
 from orbit.server.records import deliveries as sql
 from orbit.server.records import news
+from orbit.server.records.layout import PREFIX
 from orbit.server.run.sweep import Sweeper
 from tests.support.database.lanes import closing, undone
 from tests.support.platform.deliveries import BUDGET_S, Shop, open_node, proofs
+from tests.support.platform.layout import in_layout
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -64,7 +66,7 @@ async def plan(shop: Shop, statement: Statement, parameters: Mapping[str, Parame
     explain = Statement("EXPLAIN FORMAT=TREE " + statement.text, statement.names, statement.constants)
 
     async def work(tx: Transaction) -> str:
-        return str((await tx.fetch(explain, parameters))[0][0])
+        return str((await tx.fetch(explain, parameters))[0][0]).replace(PREFIX, "")
 
     return await undone(shop.platform.pool, work)
 
@@ -147,7 +149,7 @@ async def test_chosen_deliveries_are_found_by_their_number(filled: tuple[Shop, s
     explain = Statement("EXPLAIN FORMAT=TRADITIONAL " + statement.text, statement.names)
 
     async def work(tx: Transaction) -> list[tuple[str, str, str]]:
-        return [(row[2], row[4], row[6]) for row in await tx.fetch(explain, parameters)]
+        return [(row[2].removeprefix(PREFIX), row[4], row[6]) for row in await tx.fetch(explain, parameters)]
 
     steps = await undone(shop.platform.pool, work)
 
@@ -183,7 +185,8 @@ async def test_a_claim_skips_what_others_have_locked_and_still_counts_it(platfor
         await Sweeper(platform).sweep_once()
 
         async def hold(tx: Transaction) -> list[str]:
-            await tx.fetch(Statement(f"SELECT 1 FROM deliveries WHERE delivery_id = '{first.delivery_id}' FOR UPDATE"))
+            lock = f"SELECT 1 FROM deliveries WHERE delivery_id = '{first.delivery_id}' FOR UPDATE"
+            await tx.fetch(Statement(in_layout(lock)))
             return [one.proof.delivery_id for one in await shop.claim(subscription)]
 
         assert await platform.pool.run(hold, budget_s=BUDGET_S) == [second.delivery_id]

@@ -18,6 +18,7 @@ from orbit.protocol.json.values import new_id, parse_time
 from orbit.server.decide.task import Change
 from orbit.server.records import ledger, operations, queues, subscriptions, task_reads
 from orbit.server.records.credentials import BY_TOKEN
+from orbit.server.records.layout import PREFIX
 from orbit.server.records.ledger import Ledger, TaskRow
 from orbit.server.wake import Wake, subscription_key, task_key
 from tests.support.database.lanes import closing, undone
@@ -325,6 +326,6 @@ async def test_a_lookup_reads_by_its_index(
             assert extra in {"no matching row in const table", "Not optimized, outer query is empty"}
             assert all(index in {"PRIMARY", "uq_credentials_token"} for index, _ in expected.values()), what
             continue
-        indexes, at_most = expected[table]
+        indexes, at_most = expected[table.removeprefix(PREFIX)]
         assert key in indexes.split(" "), what
         assert read <= at_most, what

@@ -45,7 +45,7 @@ async def finished(
     await hand.finish(attempt, outcome, **given)
     if acknowledged:
         await workshop.sql(
-            "UPDATE deliveries JOIN events USING (event_id) SET deliveries.state = 'ACKED' WHERE task_id = :id",
+            "UPDATE deliveries SET state = 'ACKED' WHERE event_id IN (SELECT event_id FROM events WHERE task_id = :id)",
             id=task_id,
         )
     return task_id

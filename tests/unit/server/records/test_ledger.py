@@ -34,8 +34,10 @@ def writes(source: Path) -> set[tuple[str, str]]:
                 word = _VERBS.get(verb)
                 if word is not None and table in GUARDED:
                     found.add((word, table))
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-            match = _TEXT.match(node.value)
+        elif isinstance(node, ast.JoinedStr) or (isinstance(node, ast.Constant) and isinstance(node.value, str)):
+            parts = node.values if isinstance(node, ast.JoinedStr) else [node]
+            text = "".join(one.value if isinstance(one, ast.Constant) else ast.unparse(one) for one in parts)
+            match = _TEXT.match(text)
             if match:
                 found.add((match[1].lower(), match[2].lower()))
     return found
@@ -63,6 +65,7 @@ def test_the_search_finds_every_way_to_write(tmp_path: Path) -> None:
         ('UpdateRows(tables.tasks, "task_id", ["state"])', ("update", "tasks")),
         ('text("  delete from `deliveries` where 1")', ("delete", "deliveries")),
         ('"INSERT INTO orbit.events VALUES (1)"', ("insert", "events")),
+        ('f"UPDATE {tasks} SET a = 1"', ("update", "tasks")),
         ('"REPLACE tasks VALUES (1)"', ("replace", "tasks")),
     ):
         module.write_text(line)

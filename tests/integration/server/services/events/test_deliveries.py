@@ -26,6 +26,7 @@ from orbit.server.services.events import administration, deliveries
 from orbit.server.wake import subscription_key
 from tests.support.database.lanes import closing
 from tests.support.platform.deliveries import BUDGET_S, Row, Shop, event_text, open_node, proofs, words
+from tests.support.platform.layout import in_layout
 from tests.support.platform.nodes import PATIENT
 from tests.support.platform.rows import statement_counts, waiting_for_lock
 
@@ -45,7 +46,9 @@ T = TypeVar("T")
 def _no_earlier_leases(platform_dsn):
     """They would end during a later test, whose sweeper would count them."""
     with admin_cursor(platform_dsn) as cursor:
-        cursor.execute("UPDATE deliveries SET lease_until = UTC_TIMESTAMP() + INTERVAL 1 DAY WHERE state = 'LEASED'")
+        cursor.execute(
+            in_layout("UPDATE deliveries SET lease_until = UTC_TIMESTAMP() + INTERVAL 1 DAY WHERE state = 'LEASED'")
+        )
 
 
 @pytest.fixture
@@ -412,8 +415,10 @@ async def test_an_ack_waits_for_whoever_is_changing_the_delivery_and_judges_what
     async def give_to_somebody_else(tx: Transaction) -> asyncio.Task[list[Verdict]]:
         await tx.execute(
             Statement(
-                "UPDATE deliveries SET epoch = 2, attempts = 2, lease_secret_sha256 = REPEAT('0', 64)"
-                f" WHERE delivery_id = '{old.delivery_id}'"
+                in_layout(
+                    "UPDATE deliveries SET epoch = 2, attempts = 2, lease_secret_sha256 = REPEAT('0', 64)"
+                    f" WHERE delivery_id = '{old.delivery_id}'"
+                )
             )
         )
         acking = asyncio.create_task(shop.ack(subscription, old))

@@ -14,6 +14,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Ended
 from orbit.server.web.sessions import consumer as consumer_module
+from tests.support.platform.layout import in_layout
 from tests.support.platform.nodes import Api, Node, running_node
 from tests.support.platform.rows import rows
 from tests.support.processes.waiting import until
@@ -44,7 +45,7 @@ async def subscription(api: Api) -> str:
 
 
 async def change(node: Node, text: str) -> None:
-    await node.platform.pool.run(lambda tx: tx.execute(Statement(text)), budget_s=10)
+    await node.platform.pool.run(lambda tx: tx.execute(Statement(in_layout(text))), budget_s=10)
 
 
 async def say(connection: ClientConnection, name: str, body: dict[str, Any], session_id: str | None = None) -> None:

@@ -1,0 +1,44 @@
+"""One text of each statement serves both layouts of the tables."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import orbit.server
+from orbit.server.records.layout import PREFIX, VARIABLE
+from orbit.server.records.tables import metadata
+
+NAMES = "|".join(["alembic_version", *(name.removeprefix(PREFIX) for name in metadata.tables)])
+WRITTEN_OUT = re.compile(rf"(?:FROM|JOIN|INTO|(?<!KEY )UPDATE|TABLE)\s+(?:{NAMES})\b|^(?:{NAMES}) (?:AS|FORCE)\b")
+
+
+def test_no_sql_text_writes_out_the_name_of_a_table() -> None:
+    """In an embedded Orbit, such a statement would use the application's table of that name."""
+    root = Path(orbit.server.__file__).parent
+    sources = [one for one in root.rglob("*.py") if one.parent.name != "versions" or one.name >= "r0044"]
+    assert len(sources) > 20
+    found = [
+        (source.name, match[0])
+        for source in sources
+        for node in ast.walk(ast.parse(source.read_text()))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and (match := WRITTEN_OUT.search(node.value))
+    ]
+    assert found == []
+
+
+def test_an_unknown_layout_ends_the_process_with_one_line() -> None:
+    ended = subprocess.run(
+        [sys.executable, "-c", "import orbit.server.records.layout"],
+        env=os.environ | {VARIABLE: "embeded"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    (line,) = ended.stderr.splitlines()
+    assert ended.returncode != 0
+    assert all(word in line for word in (VARIABLE, "'embeded'", "'embedded'"))
