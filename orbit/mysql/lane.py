@@ -131,6 +131,8 @@ class Lane:
         transaction: Transaction | None = None
         try:
             transaction = await self._begin(deadline)
+            if self._hosts.guard is not None:
+                self._hosts.guard(transaction)
             value = await self._perform(transaction, work, deadline)
             await self._commit(transaction, deadline)
         except BaseException:

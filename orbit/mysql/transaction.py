@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
 from orbit.mysql.connection.session import READ_APPLICATION, SET_BACK, Application, is_oceanbase
 from orbit.mysql.errors import (
+    NO_SUCH_TABLE,
     DatabaseError,
     DuplicateKey,
     Kind,
@@ -61,6 +62,16 @@ Asked: TypeAlias = tuple[Source, Mapping[str, Parameter]]
 """A statement and its parameters."""
 
 
+class Precondition(NamedTuple):
+    """A query that decides whether a transaction may commit.
+
+    `objection` gets its rows, or None if one of its tables is missing. It returns why the transaction may not, or None.
+    """
+
+    query: Asked
+    objection: Callable[[list[tuple[Any, ...]] | None], str | None]
+
+
 class Transaction:
     """The transaction that `Lane.run` and `Lane.read` pass to `work`. It cannot be used after `work` has ended.
 
@@ -83,6 +94,7 @@ class Transaction:
         self._began = False
         self._sending = False
         self._ended = False
+        self._precondition: Precondition | None = None
         self._before_commit: list[Callable[[], Awaitable[None]]] = []
         self._when_over: list[Callable[[Stage], None]] = []
         self.failure: DatabaseError | None = None
@@ -226,6 +238,14 @@ class Transaction:
             raise LookupError("a query for one row found several")
         return rows[0] if rows else None
 
+    def require(self, precondition: Precondition) -> None:
+        """Send this query ahead of the next statement, in the same round trip where possible.
+
+        After an objection, that statement raises StatementFailed of kind BACK_OFF. MySQL keeps the query's metadata
+        locks until the transaction ends, so nobody can drop or truncate its tables in between.
+        """
+        self._precondition = precondition
+
     def before_commit(self, action: Callable[[], Awaitable[None]]) -> None:
         """Run `action` in this transaction after its work has returned. If it fails, the work fails."""
         self._before_commit.append(action)
@@ -267,6 +287,9 @@ class Transaction:
 
     async def _exchange(self, *texts: bytes, duplicate_ok: bool = False) -> list[Result]:
         self._refuse_if_over()
+        precondition, self._precondition = self._precondition, None
+        ahead = () if precondition is None else (self._sql(*precondition.query),)
+        texts = (*ahead, *texts)
         self.statements += len(texts)
         connection = self._connection
         results: list[Result] = []
@@ -290,9 +313,25 @@ class Transaction:
             error = caught
         finally:
             self._sending = False
-        if error is not None:
-            raise self._doomed_by(error, duplicate_ok=duplicate_ok and not results)
-        return results
+        duplicate_ok = duplicate_ok and len(results) == len(ahead)
+        failure = None if error is None else self._doomed_by(error, duplicate_ok=duplicate_ok)
+        if precondition is not None and isinstance(failure, Exception | None):
+            self._hear(precondition, results)
+        if failure is not None:
+            raise failure
+        return results[len(ahead) :]
+
+    def _hear(self, precondition: Precondition, results: list[Result]) -> None:
+        """Raise the objection, if there is one. It goes before the error of a later statement, which it may explain."""
+        if results:
+            reason = precondition.objection(list(results[0].rows or ()))
+        elif self.failure is not None and self.failure.errno == NO_SUCH_TABLE:
+            reason = precondition.objection(None)
+        else:
+            return
+        if reason is not None:
+            self.failure = StatementFailed(None, Kind.BACK_OFF, reason)
+            raise self.failure
 
     @property
     def _oceanbase(self) -> bool:

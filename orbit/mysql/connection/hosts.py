@@ -32,7 +32,8 @@ class Hosts:
 
     `longest_use_s` is for how long a connection may be used, if there are several hosts. A connection with a named lock
     must not be replaced, because the lock belongs to it. `admit` gets a transaction on each connection before a lane
-    uses it, and raises NotCommitted to refuse it.
+    uses it, and raises NotCommitted to refuse it. `guard` gets each transaction of `Lane.run` before its work does, and
+    can give it a precondition.
     """
 
     def __init__(
@@ -41,10 +42,12 @@ class Hosts:
         *,
         longest_use_s: float = LONGEST_USE_S,
         admit: Callable[[Any], Awaitable[None]] | None = None,
+        guard: Callable[[Any], None] | None = None,
     ) -> None:
         self.addresses = tuple(addresses)
         self._longest_use_s = longest_use_s
         self.admit = admit
+        self.guard = guard
         self.generation = 0
         """Connections of an older generation must not be used any more."""
         self._first = 0

@@ -1,0 +1,66 @@
+"""A guard gives each transaction a query that decides whether it may commit."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import DatabaseError, DuplicateKey, Kind, NotCommitted
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.mysql.transaction import Precondition
+from tests.support.database.lanes import COUNT, INSERT, PATIENCE_S, PATIENT, inserting
+
+
+@pytest.fixture
+async def lane(bench):
+    """A lane that may commit while the table `permit` has a row."""
+    await bench.sql("CREATE TABLE permit AS SELECT 7 AS id")
+    permitted = Precondition((Statement("SELECT id FROM permit"), {}), lambda rows: None if rows else "no permit")
+    hosts = Hosts(bench.dsn.hosts, guard=lambda transaction: transaction.require(permitted))
+    async with Lane(bench.dsn, PATIENT, hosts=hosts) as guarded:
+        yield guarded
+
+
+async def test_the_work_gets_only_its_own_answers(bench, lane):
+    answers = await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), (COUNT, {})), budget_s=PATIENCE_S)
+    assert (len(answers), answers[0].rowcount, answers[1].rows) == (2, 1, [(1,)])
+    with pytest.raises(DuplicateKey):
+        await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=PATIENCE_S)
+    assert await bench.ids() == ["a"]
+
+
+@pytest.mark.parametrize("change", ["DELETE FROM permit", "DROP TABLE permit"])
+@pytest.mark.parametrize("row", ["new", "known"])
+async def test_after_an_objection_nothing_commits_even_if_the_work_goes_on(bench, lane, change, row):
+    async def stubborn(transaction):
+        with suppress(DatabaseError):
+            await transaction.execute(INSERT, {"id": row}, duplicate_ok=True)
+
+    await lane.run(inserting("known"), budget_s=PATIENCE_S)
+    await bench.sql(change)
+    with pytest.raises(NotCommitted) as refused:
+        await lane.run(stubborn, budget_s=PATIENCE_S)
+    assert (refused.value.kind, refused.value.reason) == (Kind.BACK_OFF, "no permit")
+    assert await bench.ids() == ["known"]
+    assert await lane.read(lambda tx: tx.fetch(COUNT), budget_s=PATIENCE_S) == [(1,)]
+
+
+async def test_a_missing_table_of_the_work_is_no_objection(bench, lane):
+    await bench.sql("DROP TABLE t")
+    with pytest.raises(NotCommitted) as refused:
+        await lane.run(inserting("a"), budget_s=PATIENCE_S)
+    assert refused.value.errno == 1146
+
+
+async def test_the_query_keeps_its_table_from_being_dropped(bench, lane):
+    async def work(transaction):
+        await transaction.execute(INSERT, {"id": "a"})
+        return await bench.sql(
+            "SELECT lock_duration FROM performance_schema.metadata_locks"
+            " WHERE object_schema = DATABASE() AND object_name = 'permit'"
+        )
+
+    assert await lane.run(work, budget_s=PATIENCE_S) == [("TRANSACTION",)]
