@@ -7,6 +7,8 @@ wrote, and so will replace all of its rows or none.
 
 Nothing tells when a restore is over, so a person must, with a start or a replay. Until then the process waits, whatever
 happens to the row or the server. `receiver.restore.memory` decides both; this module has the SQL.
+
+With an embedded Orbit, nothing pauses. The process ends instead, and the node of the next one waits for the restore.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -16,12 +18,13 @@ import asyncio
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
+from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
 from receiver.inbox import state
 from receiver.inbox.access import Rows, if_migrated, sql
@@ -30,9 +33,9 @@ from receiver.restore.memory import Memory, Reading
 from receiver.setup.admission import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from datetime import datetime
-    from typing import Never
+    from typing import Never, NoReturn
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -97,11 +100,13 @@ class Fence:
     """The fence as one process has seen it. The methods raise DatabaseError, and are safe to cancel and to repeat.
 
     Without a handler, a restore endangers no rows of the user. It then only sets `went_back`, and nothing pauses.
+    With `halt`, a restore calls that function instead, and the lanes need `guard`.
     """
 
-    def __init__(self, settings: ConsumeSettings) -> None:
+    def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
         self._scope = settings.scope
-        self._pauses = settings.handler is not None
+        self._halt = halt
+        self._pauses = settings.handler is not None and halt is None
         # The end of a restore replaces this object, so a query that was sent before cannot begin the pause again.
         self._memory: Memory | None = None
         self._stored = asyncio.Event()
@@ -127,6 +132,22 @@ class Fence:
         if now is None and not self._warned:
             self._warned = True
             _log.warning("no fence", effect=UNFENCED, todo=CREATE)
+
+    def guard(self, transaction: Transaction) -> None:
+        """With `halt`, let any transaction begin by reading the fence, and halt if it is lower for whatever reason.
+
+        The relay's transactions need this too: they would mark a row as sent, although the restore removes its task.
+        """
+        if (halt := self._halt) is None or (memory := self._memory) is None:
+            return
+        least = memory.seen.raised_at
+
+        def objection(rows: list[tuple[Any, ...]] | None) -> None:
+            now = None if rows is None else _reading(rows)
+            if now is None or now.paused or now.raised_at < least:
+                halt()
+
+        transaction.require(Precondition((_READ, self._scope), objection))
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if a restore has begun. Call it last in a transaction that stores events. It locks no row."""
@@ -208,6 +229,9 @@ class Fence:
                 raise
             if self._pauses:
                 raise Refusal(_DROPPED if error.errno == NO_SUCH_TABLE else _DENIED) from None
+        finally:
+            if memory.restoring and self._halt is not None:
+                self._halt()
 
     async def _look(self, transaction: Transaction, memory: Memory) -> Reading | None:
         before = memory.seen  # a time that is committed during the query may be above its answer
@@ -215,8 +239,7 @@ class Fence:
         return now
 
     async def _read(self, transaction: Transaction) -> Reading | None:
-        ((server, number, raised_at, paused),) = await transaction.fetch(_READ, self._scope)
-        return None if raised_at is None else Reading(_run_of(server, number), number, raised_at, bool(paused))
+        return _reading(await transaction.fetch(_READ, self._scope))
 
     async def _resumed(self, transaction: Transaction) -> Reading | None:
         if await state.obstacle(transaction) is not None:
@@ -225,6 +248,11 @@ class Fence:
             return msgspec.json.decode(await state.read(transaction, self._scope, _RESUMED) or "", type=Reading)
         except msgspec.DecodeError:
             return None
+
+
+def _reading(rows: list[tuple[Any, ...]]) -> Reading | None:
+    ((server, number, raised_at, paused),) = rows
+    return None if raised_at is None else Reading(_run_of(server, number), number, raised_at, bool(paused))
 
 
 def _run_of(server: str, number: int) -> str:

@@ -25,7 +25,7 @@ from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
 from alembic.script import ScriptDirectory
 from alembic.util import CommandError
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import NullPool, create_engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 
 from orbit.mysql.connection.blocking import CannotConnect, connect
@@ -33,7 +33,7 @@ from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
-from orbit.server.records import baseline
+from orbit.server.records import baseline, fence
 from orbit.server.records.layout import EMBEDDED, VERSION_TABLE
 
 if TYPE_CHECKING:
@@ -118,6 +118,8 @@ def migrate(
     engine = create_engine("mysql+pymysql://", creator=open_connection, poolclass=NullPool)
     try:
         with engine.connect() as connection, _locked(connection, target, lock_timeout_s):
+            if EMBEDDED:
+                _check_fence(connection)
             context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
             if context.get_current_revision() is not None:
                 found, comment = connection.execute(_CURRENT).one()
@@ -205,6 +207,14 @@ def _is_oceanbase(connection: Connection) -> bool:
     return is_oceanbase(connection.exec_driver_sql(READ_VERSION).scalar_one())
 
 
+def _check_fence(connection: Connection) -> None:
+    """Refuse while a dump is loaded, because many containers migrate at each start. Replace a dropped fence."""
+    if fence.is_half_loaded(connection):
+        raise MigrationError(fence.LOADING)
+    if inspect(connection).has_table(VERSION_TABLE):
+        fence.install(connection)
+
+
 def _create_embedded(connection: Connection) -> None:
     if _is_oceanbase(connection):
         raise MigrationError("an embedded Orbit needs MySQL; with OceanBase, run a separate Orbit")
@@ -214,6 +224,7 @@ def _create_embedded(connection: Connection) -> None:
             f" {VERSION_TABLE}. Nothing was changed. If they are Orbit's, load the complete backup; if they are your"
             " own, rename them or run a separate Orbit"
         )
+    fence.install(connection)
     baseline.create(connection)
 
 

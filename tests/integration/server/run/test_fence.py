@@ -1,0 +1,173 @@
+"""An embedded node commits nothing while a dump is loaded or after it, and a new one waits for the end."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import NamedTuple
+
+import pytest
+from sqlalchemy import NullPool, create_engine
+
+from orbit.mysql.connection.blocking import connect
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import NotCommitted
+from orbit.mysql.pool import LanePool
+from orbit.server.records.fence import FIRST, LAST, install, is_half_loaded
+from orbit.server.records.migrate import UnknownSchema
+from orbit.server.run import fence as module
+from orbit.server.run.fence import Fence, is_loading, wait_for_load
+from tests.support.database import admin
+from tests.support.database.dump import dump, load_table
+from tests.support.database.lanes import PATIENCE_S, PATIENT, inserting, settled
+from tests.support.processes.waiting import eventually
+
+
+class Node(NamedTuple):
+    fence: Fence
+    pool: LanePool
+    noticed: list[None]
+
+    async def insert(self, row):
+        await self.pool.run(inserting(row), budget_s=PATIENCE_S)
+
+    async def advance(self):
+        await self.fence.advance(self.pool)
+
+
+def installed(dsn):
+    creator = partial(connect, dsn, autocommit=False, row_lock_s=20, metadata_lock_s=20)
+    with create_engine("mysql+pymysql://", creator=creator, poolclass=NullPool).connect() as connection:
+        install(connection)
+        return not is_half_loaded(connection)
+
+
+@pytest.fixture
+async def start(bench):
+    """Start nodes on a database with a fence."""
+    assert await asyncio.to_thread(installed, bench.dsn)
+    async with AsyncExitStack() as stack:
+
+        async def one():
+            noticed = []
+            fence = Fence(lambda: noticed.append(None))
+            pool = LanePool(bench.dsn, 4, PATIENT, name="node", hosts=Hosts(bench.dsn.hosts, guard=fence.guard))
+            return Node(fence, await stack.enter_async_context(pool), noticed)
+
+        yield one
+
+
+def steps(tables):
+    """The statements of a dump, in its order."""
+    for name in (FIRST, LAST):
+        yield f"ALTER TABLE {name} RENAME TO dropped"
+        yield f"CREATE TABLE {name} LIKE dropped"
+        yield "DROP TABLE dropped"
+        yield f"INSERT INTO {name} VALUES {tables[name][0]}"
+
+
+@pytest.mark.parametrize("done", [1, 2, 4, 5, 6, 8])
+async def test_at_each_step_of_a_load_an_old_node_stops_and_a_new_one_waits(bench, start, done):
+    old = await start()
+    statements = list(steps(await asyncio.to_thread(dump, bench.admin)))
+    await old.advance()
+    for statement in statements[:done]:
+        await bench.sql(statement)
+    with pytest.raises(NotCommitted):
+        await old.insert("during")
+    new = await start()
+    over = done == len(statements)
+    before = await asyncio.to_thread(dump, bench.admin)
+    assert (await is_loading(new.pool), await asyncio.to_thread(installed, bench.dsn)) == (not over, over)
+    assert await asyncio.to_thread(dump, bench.admin) == before
+
+    for statement in statements[done:]:
+        await bench.sql(statement)
+    await new.advance()
+    await new.insert("new")
+    with pytest.raises(NotCommitted):
+        await old.insert("after")
+    assert (await bench.ids(), old.noticed, new.noticed) == (["new"], [None], [])
+
+
+async def test_a_node_that_has_missed_the_load_stops_although_another_has_gone_on(bench, start):
+    old = await start()
+    tables = await asyncio.to_thread(dump, bench.admin)
+    for _ in range(2):
+        await old.advance()
+    for name in (FIRST, LAST):
+        await asyncio.to_thread(load_table, bench.admin, name, tables[name])
+    await (await start()).advance()
+    with pytest.raises(NotCommitted):
+        await old.insert("late")
+
+
+async def test_a_dump_with_the_same_number_from_before_another_restore_is_noticed(bench, start):
+    older = await asyncio.to_thread(dump, bench.admin)
+    await (await start()).advance()
+    newer = await asyncio.to_thread(dump, bench.admin)
+    for name in (FIRST, LAST):
+        await asyncio.to_thread(load_table, bench.admin, name, older[name])
+    await (node := await start()).advance()
+    await asyncio.to_thread(load_table, bench.admin, FIRST, newer[FIRST])
+    assert await is_loading(node.pool)
+
+
+async def test_a_start_waits_until_the_last_table_is_loaded(bench, start, monkeypatch):
+    monkeypatch.setattr(module, "LOOK_S", 0.01)
+    tables = await asyncio.to_thread(dump, bench.admin)
+    await (node := await start()).advance()
+    await asyncio.to_thread(load_table, bench.admin, FIRST, tables[FIRST])
+    looks = []
+
+    async def counted(pool):
+        looks.append(await is_loading(pool))
+        return looks[-1]
+
+    monkeypatch.setattr(module, "is_loading", counted)
+    waiting = asyncio.create_task(wait_for_load(node.pool))
+    await eventually(lambda: asyncio.sleep(0, len(looks) > 2))
+    assert not waiting.done()
+    await asyncio.to_thread(load_table, bench.admin, LAST, tables[LAST])
+    await settled(waiting)
+
+
+async def test_without_both_tables_a_start_fails_and_a_migration_makes_a_new_fence(bench, start):
+    await bench.sql(f"DROP TABLE {FIRST}, {LAST}")
+    node = await start()
+    with pytest.raises(UnknownSchema):
+        await wait_for_load(node.pool)
+    assert await asyncio.to_thread(installed, bench.dsn)
+    await node.insert("a")
+
+
+async def test_other_nodes_and_routine_work_stop_nothing(bench, start):
+    nodes = [await start(), await start()]
+
+    async def busy(node, name):
+        for turn in range(10):
+            await asyncio.gather(node.advance(), node.insert(f"{name}{turn}"), node.insert(f"{name}{turn}+"))
+
+    await asyncio.gather(busy(nodes[0], "a"), busy(nodes[1], "b"))
+    await bench.sql(f"OPTIMIZE TABLE {FIRST}, t, {LAST}")
+    await admin.disconnect(bench.admin, bench.dsn.user)
+    for node in nodes:
+        await node.pool.run_again(inserting(f"again{id(node)}"), budget_s=PATIENCE_S)
+    assert (len(await bench.ids()), nodes[0].noticed, nodes[1].noticed) == (42, [], [])
+
+
+async def test_the_fence_is_raised_at_the_start_and_after_work(bench, start, monkeypatch):
+    monkeypatch.setattr(module, "AFTER_WORK_S", 0.01)
+    monkeypatch.setattr(module, "AT_REST_S", 3_600)
+    node = await start()
+    numbers = partial(bench.sql, f"SELECT number FROM {LAST}")
+    raising = asyncio.create_task(node.fence.keep_raising(node.pool))
+    try:
+        await eventually(lambda: asyncio.sleep(0, node.pool.tally.committed))
+        assert await numbers() == [(1,)]
+        await node.insert("a")
+        await eventually(numbers, [(2,)].__eq__)
+    finally:
+        raising.cancel()
+        await asyncio.wait({raising})
