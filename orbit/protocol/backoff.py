@@ -6,16 +6,18 @@ from typing import Final
 
 BASE_S: Final = 0.2
 CEILING_S: Final = 15.0
+LEASED_CEILING_S: Final = 1.0
+"""The maximum for a worker with leases. They run out while it waits, so it must notice at once that Orbit is back."""
 # 0.2 s doubled seven times is above the maximum. A larger exponent would only risk an overflow.
 _DOUBLINGS_MAX: Final = 7
 
 
-def reconnect_delay(attempt: int, jitter: float) -> float:
+def reconnect_delay(attempt: int, jitter: float, ceiling_s: float = CEILING_S) -> float:
     """Return the seconds to wait before the next connection attempt, after `attempt` failures in this outage.
 
     This is the random share `jitter`, which the caller draws from [0, 1), of a maximum. The maximum is 0.2 s for
-    attempt 0 and doubles up to 15 s. Because of the random share, clients that lost a server at the same time do not
-    all reconnect at the same time. The caller starts again at 0 after a welcome. A successful connect is not enough,
-    because the server may accept connections and then fail.
+    attempt 0 and doubles up to `ceiling_s`. Because of the random share, clients that lost a server at the same time do
+    not all reconnect at the same time. The caller starts again at 0 after a welcome. A successful connect is not
+    enough, because the server may accept connections and then fail.
     """
-    return jitter * min(CEILING_S, BASE_S * 2.0 ** min(max(attempt, 0), _DOUBLINGS_MAX))
+    return jitter * min(ceiling_s, BASE_S * 2.0 ** min(max(attempt, 0), _DOUBLINGS_MAX))

@@ -146,6 +146,11 @@ class Attempts:
         """Whether the platform needs no more messages. Late handlers may still be running."""
         return all(live.settled for live in self._tasks.values())
 
+    def has_leases(self) -> bool:
+        """Whether an attempt still has its lease. A handler that has ended needs it too, so that its report counts."""
+        now = lease_clock.now()
+        return any(not live.over and now < live.deadline for live in self.known())
+
     def known(self) -> list[Live]:
         """The attempts that a new connection must resume."""
         return [live for live in self._live.values() if not live.settled]

@@ -64,6 +64,9 @@ class Holder(Protocol):
     def draining(self) -> bool:
         """Whether the worker wants no more tasks."""
 
+    def has_leases(self) -> bool:
+        """Return whether an attempt has a lease that is lost unless the platform answers in time."""
+
     def known(self) -> Sequence[Known]:
         """Return the attempts that are not over."""
 
@@ -129,7 +132,11 @@ class Link:
     async def run(self) -> None:
         """Keep a session open. Only raises permanent errors. Cancelling closes the connection."""
         await supervise(
-            self._session, timing=self._timing, waiting=self._report_wait, has_new_token=self._has_new_token
+            self._session,
+            timing=self._timing,
+            waiting=self._report_wait,
+            has_new_token=self._has_new_token,
+            has_leases=self._holder.has_leases,
         )
 
     async def ask(

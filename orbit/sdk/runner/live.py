@@ -149,6 +149,8 @@ class Execution:
     start_id: str
     finish_id: str
     stage: Stage = Stage.RESERVED
+    start_asked_at: float = 0.0
+    """When the request began that the platform answered with the start. The first lease counts from then."""
     deadline: float | None = None
     """The end of the attempt's time on the lease clock. Known after the start."""
     report: Report | None = None

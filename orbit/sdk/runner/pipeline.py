@@ -155,7 +155,8 @@ class Pipeline:
             live.judge()
             return execution.to(Stage.REPORTING, report=uncalled(asked=live.asked and started.lease.active))
         live.deadline = deadline
-        return execution.to(Stage.RUNNING, deadline=self._time_is_up(execution, started, called_at))
+        time_is_up = self._time_is_up(execution, started, called_at)
+        return execution.to(Stage.RUNNING, start_asked_at=called_at, deadline=time_is_up)
 
     def _time_is_up(self, execution: Execution, started: WorkerResult, called_at: float) -> float:
         """Return the end of the attempt's time: the earlier one of attempt timeout and task deadline."""
@@ -245,17 +246,19 @@ class Pipeline:
 
     async def _renew(self, execution: Execution) -> None:
         """Renew the lease until the report is confirmed or the lease is over."""
-        live = execution.live
+        live, asked_at = execution.live, execution.start_asked_at
 
         def done() -> bool:
             return live.settled or live.over or live.asked or live.stopped in TOO_LATE
 
         async def renew(connection: WorkerConnection) -> WorkerResult:
+            nonlocal asked_at
+            asked_at = lease_clock.now()
             return await connection.renew(new_id(), live.attempt)
 
         last: datetime | None = None
         while True:
-            await live.changes.until(done, renew_at(lease_clock.now(), live.deadline))
+            await live.changes.until(done, renew_at(asked_at, live.deadline))
             try:
                 renewed = await self._link.ask(Asked.RENEW, renew, give_up=lambda _: done())
             except GaveUp:

@@ -15,6 +15,7 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from orbit.protocol.backoff import LEASED_CEILING_S
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.worker.attempt import Outcome
 from orbit.protocol.worker.frames import CAPACITY_MAX
@@ -24,7 +25,10 @@ from orbit.sdk.runner.handlers import StopReason
 RENEW_SHARE: Final = 1 / 3
 """Renew a lease after this share of it. Two more renewals can then fail before the lease is lost."""
 
-AGAIN_MAX_S: Final = 2.0
+RENEW_MAX_S: Final = 10.0
+"""Renew a long lease after this time, so that nearly all of it is left whenever an outage begins."""
+
+AGAIN_MAX_S: Final = LEASED_CEILING_S
 """The longest wait before an operation is repeated on the same connection."""
 
 GRACE_S: Final[Mapping[StopReason, float]] = MappingProxyType(
@@ -182,6 +186,9 @@ def why_late(lease_deadline: float, attempt_deadline: float) -> StopReason:
     return StopReason.DEADLINE if lease_deadline >= attempt_deadline - LAPSE_TOLERANCE_S else StopReason.LEASE_LOST
 
 
-def renew_at(now: float, deadline: float) -> float:
-    """Return the time to renew a lease with this local deadline."""
-    return now + max(0.0, deadline - now) * RENEW_SHARE
+def renew_at(asked_at: float, deadline: float) -> float:
+    """Return the time to renew a lease with this local deadline.
+
+    Like the deadline, it counts from when the worker asked for the lease, because the answer may have been slow.
+    """
+    return asked_at + min(max(0.0, deadline - asked_at) * RENEW_SHARE, RENEW_MAX_S)

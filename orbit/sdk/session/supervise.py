@@ -1,7 +1,8 @@
 """Keep a session with the platform open, and reconnect when it ends.
 
 The wait before a new connection grows with each failure. It becomes short again only after a session that was welcomed
-and lasted for some time, because a server may accept sessions and drop them at once.
+and lasted for some time, because a server may accept sessions and drop them at once. A worker with leases never waits
+long, because it would lose its running tasks although the platform is back.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from orbit.protocol.backoff import reconnect_delay
+from orbit.protocol.backoff import LEASED_CEILING_S, reconnect_delay
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError, Refused
@@ -39,13 +40,14 @@ async def supervise(
     timing: Timing,
     waiting: Callable[[OrbitError, float], None],
     has_new_token: Callable[[], bool],
+    has_leases: Callable[[], bool] = lambda: False,
 ) -> None:
     """Run sessions, one after the other, until one returns.
 
     `session(welcomed)` connects, calls `welcomed()` after the welcome, and raises when the connection has ended. After
     a `temporary` OrbitError, this calls `waiting(error, seconds)`, waits, and starts the next session. The same happens
     if the token was refused, and `has_new_token()` says that there is another one. All other exceptions are raised.
-    Safe to cancel.
+    While `has_leases()`, a wait lasts at most a second, whatever Retry-After asks for. Safe to cancel.
     """
     failures = 0
     while True:
@@ -62,8 +64,11 @@ async def supervise(
                 raise
             if welcomed_at is not None and timing.clock() - welcomed_at >= SETTLED_S:
                 failures = 0
-            # Add a random wait to Retry-After. Otherwise, all refused clients would reconnect at the same time.
-            delay = reconnect_delay(failures, timing.jitter()) + min(error.retry_after_s or 0.0, RETRY_AFTER_MOST_S)
+            if has_leases():
+                delay = reconnect_delay(failures, timing.jitter(), LEASED_CEILING_S)
+            else:
+                # Add a random wait to Retry-After. Otherwise, all refused clients would reconnect at the same time.
+                delay = reconnect_delay(failures, timing.jitter()) + min(error.retry_after_s or 0.0, RETRY_AFTER_MOST_S)
             failures += 1
             waiting(error, delay)
         await timing.sleep(delay)

@@ -17,7 +17,7 @@ from orbit.sdk.testing import FakePlatform
 
 WAIT_S = 25.0
 AMPLE = Limits(task_lease_s=300.0, local_margin_s=100.0, heartbeat_s=3_600.0)
-"""For tests that use `let_pass`. A lease is renewed after 67 s, and a handler is stopped 100 s before its end."""
+"""For tests that use `let_pass`. A lease is renewed after 10 s, and a handler is stopped 100 s before its end."""
 ENDED = frozenset({TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, TaskState.NEEDS_REVIEW})
 
 

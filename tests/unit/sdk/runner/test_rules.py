@@ -105,7 +105,13 @@ def test_the_capacity_to_announce(concurrency: int, lingering: int, reporting: i
 
 def test_a_lease_is_renewed_after_a_third_of_what_is_left() -> None:
     assert renew_at(100.0, 130.0) == pytest.approx(110.0)
+    assert renew_at(100.0, 112.0) == pytest.approx(104.0)
     assert renew_at(100.0, 99.0) == 100.0
+
+
+@pytest.mark.parametrize("lease_s", [75.0, 3_600.0])
+def test_a_long_lease_is_renewed_as_often_as_the_usual_one(lease_s: float) -> None:
+    assert renew_at(100.0, 100.0 + lease_s) == 110.0
 
 
 def test_a_report_without_the_handlers_word_still_counts() -> None:

@@ -28,6 +28,7 @@ class Outage:
         self.dialled_at: list[float] = []
         self.waits: list[float] = []
         self.new_tokens = 0
+        self.leased_until = 0.0
 
     async def session(self, welcomed: Callable[[], None]) -> None:
         self.dialled_at.append(self.now)
@@ -48,6 +49,7 @@ class Outage:
             timing=timing,
             waiting=lambda _, seconds: self.waits.append(seconds),
             has_new_token=self.has_new_token,
+            has_leases=lambda: self.now < self.leased_until,
         )
 
     def has_new_token(self) -> bool:
@@ -142,6 +144,22 @@ async def test_a_wait_that_the_other_end_asks_for_is_kept_up_to_five_minutes(ask
     outage = Outage((False, 0.0, error), (False, 0.0, GONE), (False, 0.0, None))
     await outage.run(jitter=0.5)
     assert outage.waits == pytest.approx([waited, 0.2])
+
+
+@pytest.mark.parametrize("error", [GONE, InvalidResponse("status 503, text/html", retry_after_s=30.0)])
+@pytest.mark.parametrize("jitter", [0.25, 1.0])
+async def test_with_leases_the_waits_stay_random_and_within_a_second(error: OrbitError, jitter: float) -> None:
+    outage = Outage(*[(False, 0.0, error)] * 12, (False, 0.0, None))
+    outage.leased_until = outage.now + 60
+    await outage.run(jitter)
+    assert outage.waits == pytest.approx([jitter * most for most in (0.2, 0.4, 0.8, *[1.0] * 9)])
+
+
+async def test_the_waits_grow_when_the_leases_have_ended() -> None:
+    outage = Outage(*[(False, 0.0, GONE)] * 9, (False, 0.0, None))
+    outage.leased_until = outage.now + 5
+    await outage.run(jitter=1.0)
+    assert outage.waits[-3:] == [1.0, 15.0, 15.0]
 
 
 async def test_an_error_that_is_not_the_sdks_is_not_swallowed() -> None:

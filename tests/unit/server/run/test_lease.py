@@ -3,8 +3,11 @@
 import pytest
 from click.testing import CliRunner
 
+from orbit.mysql.times import DEFAULT_TIMES
+from orbit.protocol.backoff import LEASED_CEILING_S
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import SettingsError
+from orbit.sdk.runner.rules import renew_at
 from orbit.server.run.cli import serve
 from orbit.server.run.lease import limits_for
 
@@ -13,6 +16,13 @@ from orbit.server.run.lease import limits_for
 def test_only_an_embedded_node_has_a_longer_lease_by_default(variables):
     assert limits_for(variables, embedded=False) == Limits(task_lease_s=30)
     assert limits_for(variables, embedded=True) == Limits(task_lease_s=75)
+
+
+def test_the_embedded_lease_outlasts_a_minute_that_begins_just_before_a_renewal():
+    limits = limits_for({}, embedded=True)
+    deadline = limits.task_lease_s - limits.local_margin_s
+    # When MySQL is back, the node may still wait for a connection that hangs, and the worker then waits once more.
+    assert renew_at(0.0, deadline) + 60 + DEFAULT_TIMES.connect_s + LEASED_CEILING_S < deadline
 
 
 @pytest.mark.parametrize("embedded", [False, True])
