@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from errno import EBADF
 from traceback import print_tb
 from typing import Final, NoReturn
@@ -18,11 +18,20 @@ from orbit.runtime.output import OutputFailed
 from orbit.runtime.process.lifetime import FAILURE, INTERRUPTED, READER_LEFT, begin, leave
 
 USAGE: Final = 2
+_OF_A_RECEIVER: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE", "DJANGO_SETTINGS_MODULE")
 
 
 def orbit() -> NoReturn:
     """Run `orbit`."""
-    _start("orbit", "orbit.cli.main:main", drains=("serve", "worker"))
+    _start("orbit", "orbit.cli.main:main", drains=("serve", "worker"), obj=_variables_of_client)
+
+
+def _variables_of_client() -> Mapping[str, str]:
+    """Return the environment. Without ORBIT_URL, the receiver's settings may lead to an Orbit, which is then used."""
+    if os.environ.get("ORBIT_URL") or not any(map(os.environ.get, _OF_A_RECEIVER)):
+        return os.environ
+    variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")()
+    return variables
 
 
 def receiver() -> NoReturn:
@@ -53,11 +62,18 @@ def run_command(command: Callable[[], object], *, drains: bool = False, as_shell
 
 
 def _start(
-    program: str, where: str, extra: str | None = None, *, drains: tuple[str, ...] = (), runs_another: bool = False
+    program: str,
+    where: str,
+    extra: str | None = None,
+    *,
+    drains: tuple[str, ...] = (),
+    runs_another: bool = False,
+    obj: object = None,
 ) -> NoReturn:
     """Import and run a program. `drains` are its commands that run until a signal.
 
     If it `runs_another` program, as a shell does, its arguments need not be UTF-8, and it has a shell's exit codes.
+    `obj` is that of click's context.
     """
 
     def command() -> None:
@@ -65,7 +81,7 @@ def _start(
             sys.stderr.write(f"error: {wrong}\n")
             raise SystemExit(USAGE)
         try:
-            load(where, extra)()  # `receiver` imports its libraries only when it runs a command
+            load(where, extra)(obj=obj)  # `receiver` imports its libraries only when it runs a command
         except MissingExtra as error:
             sys.stderr.write(f"{program} {error}\n")
             raise SystemExit(USAGE) from None

@@ -12,6 +12,7 @@ celery/             the transport for Celery, whose tasks an App then runs
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
 outbox/             the tasks that an application commits, and the relay that submits them
+embedded/           an Orbit in the same database, whose node is a child process
 setup/              the tables, the subscription, and the checks before the first event
 settings            the environment variables
 handler/            the user's function, and the SQLAlchemy objects that it gets

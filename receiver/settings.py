@@ -32,12 +32,17 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
+URL_VARIABLE: Final = "ORBIT_URL"
+EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
+"""No setting of a user: `receiver.embedded.access` adds it to the variables that lead to this process's own node."""
 
 DEFAULT_NAME: Final = names.DEFAULT_NAME
 UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
+EMBEDDED_CONNECTIONS: Final = 8
+"""The default limit on connections beside an embedded node, which has as many."""
 _CONNECTIONS: Final = range(2, 1001)
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
@@ -122,6 +127,7 @@ def load(variables: Mapping[str, str]) -> Settings:
         dsn=load_dsn(variables),
         consumer_name=_consumer_name(variables),
         credentials=Credentials.from_environment(variables),
+        embedded=EMBEDDED_VARIABLE in variables,
     )
 
 
@@ -134,6 +140,7 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         consumer_name=settings.consumer_name,
         url=settings.url,
         credentials=settings.credentials,
+        embedded=settings.embedded,
         subscription_id=_subscription_id(variables),
         handler=(handler := _handler(variables)),
         handler_name=_name_of(handler, variables),
@@ -210,7 +217,7 @@ def wrong(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the messages of all settings of `consume` that are wrong, each with what to do about it."""
     readers = {
         load_dsn: "set it to mysql://user:password@host:port/database",
-        _url: "set it to the address of Orbit, such as https://orbit.example.com",
+        _url: "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded",
         Credentials.from_environment: "set it to what the operator of Orbit gave you; see docs/credentials.md",
         _subscription_id: "run: receiver init --subscribe",
     }
@@ -247,8 +254,8 @@ def warn_of_exposure(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
 
 
 def _url(variables: Mapping[str, str]) -> str:
-    url = Environment(variables).text("ORBIT_URL")
-    Endpoint.parse(url, source="ORBIT_URL")
+    url = Environment(variables).text(URL_VARIABLE)
+    Endpoint.parse(url, source=URL_VARIABLE)
     return url
 
 
@@ -291,7 +298,9 @@ def _consumer_name(variables: Mapping[str, str]) -> str:
 def _allowance(variables: Mapping[str, str]) -> Allowance:
     name = "RECEIVER_MAX_CONNECTIONS"
     text = Environment(variables).optional(name)
-    return Allowance() if text is None else _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, name)
+    if text is None:
+        return Allowance(EMBEDDED_CONNECTIONS if EMBEDDED_VARIABLE in variables else None)
+    return _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, name)
 
 
 def _at_most(connections: object, source: str) -> Allowance:

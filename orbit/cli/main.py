@@ -28,7 +28,9 @@ def main() -> None:
     """Use an Orbit platform, or run one.
 
     task, schedule, queue, sub and worker connect to the platform at ORBIT_URL with the credentials in
-    ORBIT_CREDENTIALS_FILE. ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. Commands print tables in a
-    terminal, and otherwise one line for each object. Programs should use --json. The exit code is 1 if the platform
-    refuses or does not answer, and 2 for a wrong command or setting.
+    ORBIT_CREDENTIALS_FILE. ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. For an embedded Orbit,
+    task, schedule, queue and sub only need ORBIT_RECEIVER_DSN, or run as `manage.py orbit`.
+
+    Commands print tables in a terminal, and otherwise one line for each object. Programs should use --json. The exit
+    code is 1 if the platform refuses or does not answer, and 2 for a wrong command or setting.
     """

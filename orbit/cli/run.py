@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, NoReturn, TypeVar
 
 import click
@@ -63,12 +63,20 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
     `key` is its operation key, if it has one. `if_taken` says what to do if that was used with other content.
     """
     configure_logging("WARNING")
+    variables = _variables()
 
     async def with_client() -> None:
-        async with OrbitClient.from_environment(os.environ) as client:
+        async with OrbitClient.from_environment(variables) as client:
             await work(client)
 
     _run(with_client(), key, if_taken)
+
+
+def _variables() -> Mapping[str, str]:
+    """Return the environment. The launcher can give a function instead, which finds an embedded Orbit."""
+    context = click.get_current_context(silent=True)
+    find: Callable[[], Mapping[str, str]] | None = None if context is None else context.obj
+    return os.environ if find is None else find()
 
 
 def print_answer(

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Hashable
 
     from orbit.mysql.pool import LanePool
+    from orbit.protocol.json.values import Secret
     from orbit.protocol.limits import Limits
     from orbit.server.decide.backlog import Backlog
     from orbit.server.wake import Wake
@@ -42,13 +43,14 @@ class Platform:
     `node` is its name in events, attempts and the audit; it changes with each start. `draining` is set when the node
     must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in groups, and
     `reads` for frequent reads. Other transactions use `pool`. `tally` counts requests and sessions.
-    `handoff` has the sessions that wait for tasks or events. `backlogs` has, by queue, what the node remembers about
-    waiting tasks, for as long as a session uses it.
+    `parent_token` stands for the credential of an embedded Orbit. `handoff` has the sessions that wait for tasks or
+    events. `backlogs` has, by queue, what the node remembers about waiting tasks, for as long as a session uses it.
     """
 
     pool: LanePool
     wake: Wake
     limits: Limits
+    parent_token: Secret | None = None
     draining: asyncio.Event = field(default_factory=asyncio.Event)
     node: str = field(default_factory=_node_name)
     tally: Tally = field(default_factory=Tally)

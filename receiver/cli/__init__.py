@@ -44,7 +44,7 @@ def main() -> None:
     """Write Orbit's task results into your own MySQL database, each exactly once.
 
     Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
-    demo and consume also need ORBIT_URL and ORBIT_CREDENTIALS_FILE. Without ORBIT_SUBSCRIPTION_ID, the commands use
-    the subscription that `receiver init --subscribe` has made for this name and queue.
+    After `receiver init --embedded`, that is all. A separate Orbit also needs ORBIT_URL and ORBIT_CREDENTIALS_FILE.
+    Without ORBIT_SUBSCRIPTION_ID, the commands use the subscription that was made for this name and queue.
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
     """

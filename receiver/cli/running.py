@@ -12,7 +12,9 @@ from receiver.cli.options import log_level_option, serving_options
 
 
 @click.command(
-    cls=LazyCommand, work="receiver.commands.init:init_command", epilog=examples("receiver init --subscribe")
+    cls=LazyCommand,
+    work="receiver.commands.init:init_command",
+    epilog=examples("receiver init --embedded", "receiver init --subscribe"),
 )
 @click.option(
     "--subscribe",
@@ -20,11 +22,17 @@ from receiver.cli.options import log_level_option, serving_options
     is_flag=True,
     help="Also subscribe to the results of the queue, and print the subscription's id.",
 )
+@click.option("--embedded", is_flag=True, help="Also create an Orbit in this database, which `receiver work` runs.")
+@click.option("--switch", is_flag=True, help="With --embedded: although the database has used a separate Orbit so far.")
+@click.option("--separate", is_flag=True, help="Stop using the embedded Orbit of this database. Its tables stay.")
 @log_level_option
 def init() -> None:
     """Create the receiver's tables.
 
     The database may already have your application's tables. The account needs the privilege CREATE.
+
+    With --embedded, the commands need no ORBIT_URL and no credentials from then on. It is safe to repeat. The account
+    needs all privileges on its database.
 
     With --subscribe, it also creates the subscription that `receiver consume` needs. This needs ORBIT_URL and
     credentials with the permission events:manage. It is safe to repeat: the tables are not changed, and the same
@@ -43,7 +51,8 @@ def migrate() -> None:
     """Bring the tables to the version of this receiver.
 
     Run this after an upgrade. Receivers can go on meanwhile, also older ones. It is safe to repeat, whatever has ended
-    an earlier run. The account needs the privileges CREATE and SELECT.
+    an earlier run. The account needs the privileges CREATE and SELECT. It also upgrades an embedded Orbit, which needs
+    ALTER and INDEX too.
 
     Tables that somebody has changed so that events no longer fit are refused, and the message names the change.
     """

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.output import write_lines
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
-from receiver.commands.run import INTERRUPTED, read_settings, run, say
+from receiver.commands.run import INTERRUPTED, USAGE, fail, read_settings, run, say
 from receiver.consume.demo import demo
 from receiver.settings import load, warn_of_exposure
 
@@ -19,7 +19,10 @@ STOP_S: Final = 5.0
 
 def demo_command() -> None:
     """Run the demo with the settings of the environment."""
-    run_demo(read_settings(load))
+    settings = read_settings(load)
+    if settings.embedded:
+        fail("the demo needs a queue that nobody else uses, and an embedded Orbit only has one", USAGE)
+    run_demo(settings)
 
 
 def run_demo(settings: Settings) -> None:

@@ -20,9 +20,12 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
+from receiver.commands.orbit import orbit_variables
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
+from receiver.django.installed import is_embedded
+from receiver.embedded.child import EmbeddedFailed
 from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
@@ -105,17 +108,31 @@ _UNTRIED: Final = Check(
 def doctor(*, as_json: bool) -> None:
     """Print the checks, and exit with 1 if one has failed."""
     configure_logging("ERROR")
-    if run(_doctor(as_json=as_json)):
+    try:
+        variables = orbit_variables()
+    except (EmbeddedFailed, DatabaseError) as error:
+        _print(Check(State.FAILED, "embedded Orbit", sentence(error)), as_json=as_json)
+        raise SystemExit(FAILURE) from None
+    except WRONG as error:
+        if is_embedded():
+            _print(Check(State.FAILED, "settings", str(error)), as_json=as_json)
+            raise SystemExit(FAILURE) from None
+        variables = os.environ  # `diagnose` names this setting together with all others
+    if run(_doctor(variables, as_json=as_json)):
         raise SystemExit(FAILURE)
 
 
-async def _doctor(*, as_json: bool) -> bool:
+async def _doctor(variables: Mapping[str, str], *, as_json: bool) -> bool:
     failed = False
-    async for check in diagnose(os.environ):
-        typed = Check(check.state, check.check, *(one and as_typed(one) for one in (check.detail, check.advice)))
-        write_lines(line(members(typed), as_json=True) if as_json else typed.text())
+    async for check in diagnose(variables):
+        _print(check, as_json=as_json)
         failed |= check.state is State.FAILED
     return failed
+
+
+def _print(check: Check, *, as_json: bool) -> None:
+    typed = Check(check.state, check.check, *(one and as_typed(one) for one in (check.detail, check.advice)))
+    write_lines(line(members(typed), as_json=True) if as_json else typed.text())
 
 
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
@@ -182,7 +199,8 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 yield untested if skipped else Check(State.OK, name)
         unfenced = [(UNFENCED, CREATE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
-        for detail, todo in await lane.read(partial(_warnings, has_handler=has_handler), budget_s=CALL_S) + unfenced:
+        warnings = partial(_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded)
+        for detail, todo in await lane.read(warnings, budget_s=CALL_S) + unfenced:
             yield Check(State.WARNING, "server and tables", detail, todo)
         async for found in _outbox(lane, settings if subscribed else None):
             yield found
@@ -265,12 +283,14 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
     return UNSET if error.errno in {2002, 2003} else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
 
-async def _warnings(transaction: Transaction, *, has_handler: bool) -> list[tuple[str, str]]:
+async def _warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
     found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
     if missing := await check_quarantine(transaction):
         found.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
+    if embedded:  # the application's own account also runs its migrations
+        return found
     ((database, roles),) = await transaction.fetch(_ROLES)
     using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using}"))

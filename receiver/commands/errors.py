@@ -13,6 +13,7 @@ from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
+from receiver.embedded.child import EmbeddedFailed
 from receiver.inbox.queries import TooLarge
 from receiver.repair import RepairRefused
 from receiver.settings import DSN_VARIABLE
@@ -24,6 +25,7 @@ from receiver.setup.startup import DatabaseRefused
 _EXPECTED: Final = (
     DatabaseError,
     OrbitError,
+    EmbeddedFailed,
     InstallRefused,
     MigrationRefused,
     RepairRefused,

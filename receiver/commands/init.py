@@ -1,13 +1,18 @@
-"""`receiver init`: create the tables, and the subscription."""
+"""`receiver init`: create the tables, and the subscription or an embedded Orbit."""
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
+import click
+
 from orbit.runtime.output import write_lines
-from receiver.commands.run import read_settings, run, say
+from receiver.commands.run import errors_end_the_command, read_settings, run, say
+from receiver.embedded import install
 from receiver.settings import DEFAULT_NAME, load, load_dsn, warn_of_exposure
 from receiver.setup.install import AlreadyInstalled, init
+from receiver.setup.migrate import migrate
 from receiver.setup.subscribe import other_names, subscribe, window_advice
 
 if TYPE_CHECKING:
@@ -15,15 +20,44 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 
-def init_command(*, subscribing: bool) -> None:
-    """Create the tables, and the subscription if `subscribing`."""
-    if subscribing:
+def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = False, separate: bool = False) -> None:
+    """Create the tables, and the subscription or an embedded Orbit."""
+    if sum((subscribing, embedded, separate)) > 1:
+        raise click.UsageError("give only one of --subscribe, --embedded and --separate")
+    if switch and not embedded:
+        raise click.UsageError("--switch needs --embedded")
+    if embedded:
+        _embed(switch=switch)
+    elif separate:
+        with errors_end_the_command():
+            install.leave(os.environ)
+        write_lines("embedded=false")
+        say("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
+    elif subscribing:
         settings = read_settings(load)
         run(_create_tables(settings.dsn, again=True))
         _subscribe(settings)
     else:
         run(_create_tables(read_settings(load_dsn)))
         say("next: run `receiver work` for an App; otherwise `receiver init --subscribe`, and then `receiver consume`")
+
+
+def _embed(*, switch: bool) -> None:
+    read_settings(install.refuse_url)
+    dsn = read_settings(load_dsn)
+    warn_of_exposure(dsn)
+    run(_create_or_migrate(dsn))
+    with errors_end_the_command():
+        install.install(os.environ, switch=switch)
+    write_lines("embedded=true")
+    say("next, run: receiver work")
+
+
+async def _create_or_migrate(dsn: DSN) -> None:
+    try:
+        await init(dsn)
+    except AlreadyInstalled:
+        await migrate(dsn)
 
 
 async def _create_tables(dsn: DSN, *, again: bool = False) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
 from orbit.runtime.output import write_lines
-from receiver.commands.run import FAILURE, read_settings, run, say
+from receiver.commands.run import FAILURE, errors_end_the_command, read_settings, run, say
+from receiver.embedded import install as embedded
 from receiver.settings import load_dsn, warn_of_exposure
 from receiver.setup.migrate import STEPS
 from receiver.setup.migrate import migrate as run_steps
@@ -16,6 +19,11 @@ def migrate(*, check: bool) -> None:
     steps = run(run_steps(dsn, check=check))
     for step in steps:
         say(f"{'missing' if check else 'done'}: {step.effect}")
+    if not (check and steps):
+        with errors_end_the_command():
+            if embedded.recorded_queue(os.environ) is not None:
+                embedded.migrate(os.environ, check=check)
+                say("the tables of the embedded Orbit have its version")
     if not steps:
         say("nothing to do: the tables have the version of this receiver")
     if check and steps:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -17,6 +16,7 @@ from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import word
 from receiver.commands.errors import sentence
+from receiver.commands.orbit import orbit_variables
 from receiver.commands.run import say
 from receiver.handler.call import VARIABLE
 from receiver.inbox.queries import CALL_S, Queries
@@ -65,7 +65,8 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     If the call fails, print `otherwise` with the reason, and return None.
     """
     try:
-        settings = await located(load_consume({name: value for name, value in os.environ.items() if name != VARIABLE}))
+        variables = {name: value for name, value in orbit_variables().items() if name != VARIABLE}
+        settings = await located(load_consume(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
     except (OrbitError, *WRONG) as error:

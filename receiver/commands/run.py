@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
+from orbit.mysql.errors import DatabaseError
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger, importing_application
 from orbit.runtime.output import OutputFailed
@@ -16,12 +18,14 @@ from orbit.runtime.process import loop
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import expected, sentence
+from receiver.commands.orbit import SERVICES, orbit_variables
 from receiver.django.config import from_django
-from receiver.settings import DSN_VARIABLE, WRONG, load_consume
+from receiver.embedded.child import EmbeddedFailed
+from receiver.settings import DSN_VARIABLE, WRONG, load, load_consume
 from receiver.setup.subscribe import located
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
     from typing import Any
 
     from receiver.settings import ConsumeSettings
@@ -30,7 +34,6 @@ FAILURE: Final = 1
 USAGE: Final = 2
 INTERRUPTED: Final = 130
 
-_SERVICES: Final = frozenset({"consume", "work"})
 _STORING: Final = frozenset({"consume", "replay", "bind", "doctor", "quarantine.retry", "quarantine.resubmit"})
 """The commands that store results, or say how they will be stored: whole modules, or single functions."""
 _GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
@@ -47,16 +50,42 @@ def prepare(command: str, function: str, log_level: str | None) -> None:
         stores = not _STORING.isdisjoint({command, f"{command}.{function}"})
         os.environ.update(read_settings(partial(from_django, stores=stores)))
     if log_level is not None or command in _GROUPS:
-        configure_logging(log_level or "WARNING", prints_data=command not in _SERVICES)
+        configure_logging(log_level or "WARNING", prints_data=command not in SERVICES)
 
 
 def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
-    """Read the settings from the environment. Ends the process with 2 if one is wrong."""
+    """Read the settings from the environment. Ends the process with 2 if one is wrong.
+
+    For settings that name Orbit, this starts an embedded one.
+    """
+    variables = reach_embedded() if read in {load, load_consume} else os.environ
+    with errors_end_the_command(), importing_application():
+        return read(variables)
+
+
+def reach_embedded() -> Mapping[str, str]:
+    """Return `orbit_variables`, or end the process with a message."""
+    with errors_end_the_command():
+        return orbit_variables()
+
+
+def orbit_command_variables() -> Mapping[str, str]:
+    """Return the variables for a command of `orbit` that has no ORBIT_URL: Django's, and those of an embedded Orbit."""
+    os.environ.update(read_settings(partial(from_django, stores=False)))
+    return reach_embedded()
+
+
+@contextmanager
+def errors_end_the_command() -> Iterator[None]:
+    """End the process with 2 after a wrong setting, and with 1 after an error of the database or an embedded Orbit."""
     try:
-        with importing_application():
-            return read(os.environ)
+        yield
     except WRONG as error:
         fail(str(error), USAGE)
+    except EmbeddedFailed as error:
+        fail(str(error), USAGE if error.wrong_setting else FAILURE)
+    except DatabaseError as error:
+        fail(sentence(error), FAILURE)
 
 
 def read_located() -> ConsumeSettings:

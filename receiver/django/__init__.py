@@ -4,7 +4,8 @@ apps          switches the lending on
 lending       gives Django's ORM the transaction of the event
 installed     whether and where the project has installed the receiver
 config        the receiver's settings from Django's
-management/   `manage.py receiver`
+management/   `manage.py receiver` and `manage.py orbit`
+embedded/     the second app, for an Orbit in the project's database
 project       the project's App, `app`
 discovery     finds each tasks.py
 outbox        submits a task inside `atomic`

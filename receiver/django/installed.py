@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 APP: Final = "receiver.django"
+EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
 
@@ -37,6 +38,11 @@ def is_running() -> bool:
     """Return whether Django is set up, and has this app."""
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     return apps is not None and apps.ready and apps.is_installed(APP)
+
+
+def is_embedded() -> bool:
+    """Return whether Django is set up, and has the app for an embedded Orbit."""
+    return is_running() and sys.modules["django.apps"].apps.is_installed(EMBEDDED_APP)
 
 
 def is_configured() -> bool:

@@ -12,20 +12,21 @@ from receiver.django.installed import alias, is_test_database
 
 def create_test_tables(using: str, **_: object) -> None:
     """Create the receiver's tables if tests run without migrations. Django then only creates the tables of models."""
-    if _is_under_test(using):
+    if is_under_test(using):
         load("receiver.django.tables:create_unless_migrated")(using)
 
 
 def empty_test_outbox(using: str, **_: object) -> None:
     """Empty the outbox between tests, which may reuse keys. Django itself only empties the tables of models."""
     connection = connections[using]
-    if _is_under_test(using):
+    if is_under_test(using):
         with connection.cursor() as cursor:
             if "receiver_outbox" in connection.introspection.table_names(cursor):
                 cursor.execute("DELETE FROM receiver_outbox")
 
 
-def _is_under_test(using: str) -> bool:
+def is_under_test(using: str) -> bool:
+    """Whether this is the alias of the receiver's database, and Django's tests have replaced that."""
     connection = connections[using]
     testing = hasattr(sys.modules.get("django.core.mail"), "outbox")  # only Django's test environment sets it
     return testing and using == alias() and connection.vendor == "mysql" and is_test_database(connection.settings_dict)

@@ -22,7 +22,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.inbox import state
 from receiver.inbox.access import again, if_migrated
-from receiver.setup import names
+from receiver.setup import mode, names
 from receiver.setup.startup import MIGRATE
 
 if TYPE_CHECKING:
@@ -68,13 +68,14 @@ class Database(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
     `location` is a hash of the server's UUID, its port and the database's name. `unusable` is the reason why
-    `receiver_state` cannot be used, or None.
+    `receiver_state` cannot be used, or None. `embedded` says that the database has an Orbit of its own.
     """
 
     location: str
     database_id: str | None = None
     handler: bool = False
     unusable: str | None = None
+    embedded: bool = False
 
     def matches(self, bound: Binding) -> bool:
         """Return whether this is the database of the binding."""
@@ -104,7 +105,8 @@ async def identify(transaction: Transaction, settings: Settings) -> Database:
     if unusable := await state.obstacle(transaction):
         return Database(location, unusable=unusable)
     database_id = await state.read(transaction, settings.scope, DATABASE_ID)
-    return Database(location, database_id, await state.read(transaction, settings.scope, HANDLER) == "true")
+    handler = await state.read(transaction, settings.scope, HANDLER) == "true"
+    return Database(location, database_id, handler, embedded=await mode.embedded_queue(transaction) is not None)
 
 
 async def read_database(lane: Lane | LanePool, settings: Settings) -> Database:
@@ -238,6 +240,11 @@ async def unless_older(call: Awaitable[T]) -> T | None:
 
 
 def _require(bound: Binding | None, database: Database, settings: ConsumeSettings) -> None:
+    if database.embedded and not settings.embedded:
+        raise BindingRefused(
+            "the database has an embedded Orbit, but ORBIT_URL names another one, and two cannot share an outbox",
+            "unset ORBIT_URL and its credentials; to leave the embedded one instead, run: receiver init --separate",
+        )
     if refused := refusal(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
         raise refused
 

@@ -76,13 +76,15 @@ async def _visible(client: OrbitClient) -> SubscriptionPage:
 async def located(settings: ConsumeSettings) -> ConsumeSettings:
     """Return the settings with their subscription. If none is configured, ask Orbit for that of the name and queue.
 
-    This only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration unless there is
-    exactly one. Safe to cancel.
+    With a separate Orbit, this only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration
+    unless there is exactly one. Safe to cancel.
     """
     if settings.subscription_id:
         return settings
     async with OrbitClient(settings.url, settings.credentials) as client:
         page = await client.list_subscriptions()
+    if settings.embedded and not page.subscriptions:  # so that `status` and `doctor` work before the first worker
+        return dataclasses.replace(settings, subscription_id=(await subscribe(settings)).subscription_id)
     name, names = settings.consumer_name, _receivers(page, settings.credentials.queue_id)
     found = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(found) == 1:

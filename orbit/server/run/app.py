@@ -46,8 +46,11 @@ _BY_STATUS: Final[Mapping[int, ApiError]] = {
 }
 
 
-def create_app(platform: Platform) -> Starlette:
-    """Create the application, which also runs the sweeper. `app.state` has `platform` and `sweeper`."""
+def create_app(platform: Platform, *, background: bool = True) -> Starlette:
+    """Create the application. `app.state` has `platform` and `sweeper`.
+
+    With `background`, it also runs the sweeper, the schedules, retention and the sums.
+    """
     app = Starlette(
         routes=[
             *_operations(),
@@ -68,6 +71,7 @@ def create_app(platform: Platform) -> Starlette:
     app.router.redirect_slashes = False
     app.router.default = _no_route
     app.state.platform = platform
+    app.state.background = background
     app.state.sweeper = Sweeper(platform)
     return app
 
@@ -78,7 +82,7 @@ async def ready(request: Request) -> Response:
     problem: str | None = None
     if platform.draining.is_set():
         problem = "draining"
-    elif request.app.state.sweeping.done():
+    elif request.app.state.background and request.app.state.sweeping.done():
         problem = "the sweeper stopped"
     else:
         try:
@@ -93,19 +97,11 @@ async def ready(request: Request) -> Response:
 
 @asynccontextmanager
 async def _lifespan(app: Starlette) -> AsyncIterator[None]:
-    sweeping = asyncio.create_task(app.state.sweeper.run(), name="sweeper")
-    sweeping.add_done_callback(_note_end)
-    app.state.sweeping = sweeping
-    forgetting = asyncio.create_task(forget(app.state.sweeper.retention), name="retention")
-    forgetting.add_done_callback(_note_end)
-    firing = asyncio.create_task(keep_firing(app.state.platform), name="schedules")
-    firing.add_done_callback(_note_end)
-    summing = asyncio.create_task(keep_sums(app.state.platform), name="sums")
-    summing.add_done_callback(_note_end)
+    jobs = _start_jobs(app) if app.state.background else []
     try:
         yield
     finally:
-        await _end(sweeping, forgetting, firing, summing)
+        await _end(*jobs)
         # The last commits can lease deliveries for sessions that have ended.
         commits = app.state.platform.commits
         await commits.drained()
@@ -113,10 +109,24 @@ async def _lifespan(app: Starlette) -> AsyncIterator[None]:
         _log.info("commits in groups", **asdict(commits.tally))
 
 
+def _start_jobs(app: Starlette) -> list[asyncio.Task[None]]:
+    app.state.sweeping = asyncio.create_task(app.state.sweeper.run(), name="sweeper")
+    jobs = [
+        app.state.sweeping,
+        asyncio.create_task(forget(app.state.sweeper.retention), name="retention"),
+        asyncio.create_task(keep_firing(app.state.platform), name="schedules"),
+        asyncio.create_task(keep_sums(app.state.platform), name="sums"),
+    ]
+    for job in jobs:
+        job.add_done_callback(_note_end)
+    return jobs
+
+
 async def _end(*tasks: asyncio.Task[None]) -> None:
     for task in tasks:
         task.cancel()
-    await asyncio.wait(tasks)
+    if tasks:
+        await asyncio.wait(tasks)
 
 
 def _note_end(task: asyncio.Task[None]) -> None:

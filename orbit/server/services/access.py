@@ -8,13 +8,14 @@ PERMISSION_DENIED.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidValue
 from orbit.protocol.http.permissions import Permission, with_option
 from orbit.protocol.json.values import Secret
 from orbit.server.records import audit, credentials, queues
+from orbit.server.services import embedded
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -52,16 +53,18 @@ async def succeeds(tx: Transaction, credential_id: str, earlier_id: str) -> bool
     return False
 
 
-async def authenticate(reads: GroupedReads, token: str) -> Caller:
+async def authenticate(reads: GroupedReads, token: str, parent_token: Secret | None = None) -> Caller:
     """Find the credential of a token by its digest. Raises ApiError UNAUTHENTICATED. Safe to cancel."""
     try:
         digest = Secret.parse(token, "token").digest()
     except InvalidValue:
         raise unauthenticated() from None
-    caller = await reads.run(_callers, digest)
+    is_parent = parent_token is not None and parent_token.matches(digest)
+    caller = await reads.run(_callers, embedded.DIGEST if is_parent else digest)
     if caller is None:
         raise unauthenticated()
-    return caller
+    # The parent also has the permissions that were added after its credential was made.
+    return replace(caller, permissions=frozenset(Permission)) if is_parent else caller
 
 
 async def _callers(tx: Transaction, digests: Sequence[str]) -> list[Caller | None]:

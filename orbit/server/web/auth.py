@@ -18,4 +18,4 @@ async def caller_of(headers: Headers, platform: Platform) -> Caller:
     scheme, _, token = (given[0] if len(given) == 1 else "").partition(" ")
     if scheme.lower() != "bearer":
         raise unauthenticated()
-    return await authenticate(platform.reads, token.strip(" "))
+    return await authenticate(platform.reads, token.strip(" "), platform.parent_token)

@@ -1,0 +1,53 @@
+"""What a process and its embedded node say to each other: one request and one answer, each a line of JSON.
+
+A deploy can replace the files under a running worker, which then starts a newer node. So these messages only grow.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+MODULE: Final = "orbit.server.run.embedded"
+"""The child's program. Its argument is the descriptor of a socket for these messages. It ends when that is closed."""
+
+
+class _Request(Struct, frozen=True, kw_only=True, tag=True):
+    dsn_variable: str
+    """The name of the environment variable that has the DSN."""
+    log_level: str
+
+
+class Migrate(_Request, frozen=True, kw_only=True):
+    """Create or upgrade the tables, and the one queue. With `check`, only fail if there is something to do."""
+
+    check: bool = False
+
+
+class Serve(_Request, frozen=True, kw_only=True):
+    """Run a node on the listening socket with this descriptor. Only with `background`, it also acts by itself."""
+
+    listener: int
+    token: str
+    background: bool
+
+    def __repr__(self) -> str:
+        return "Serve(…)"
+
+
+class Done(Struct, frozen=True, tag=True):
+    """The tables are ready, or the node accepts connections."""
+
+    queue_id: str
+
+
+class Failed(Struct, frozen=True, tag=True):
+    """The reason has no secret. `wrong_setting` says that another try will fail too."""
+
+    reason: str
+    wrong_setting: bool = False
+
+
+Request: TypeAlias = Migrate | Serve
+Answer: TypeAlias = Done | Failed

@@ -1,0 +1,90 @@
+"""What the child process of an embedded Orbit does: migrate the tables, or run a node on its parent's socket."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import uvloop
+
+from orbit.mysql.dsn import DSN, InvalidDSN
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.pool import LanePool
+from orbit.protocol.embedded import Done, Failed, Migrate
+from orbit.protocol.json.values import Secret
+from orbit.runtime.garbage import collect_less_often
+from orbit.runtime.process.lifetime import FAILURE
+from orbit.runtime.process.loop import run
+from orbit.runtime.settings import Environment, SettingsError
+from orbit.server.platform import Platform
+from orbit.server.records.migrate import MigrationError, UnknownSchema, check_schema, migrate
+from orbit.server.run.app import create_app
+from orbit.server.run.bootstrap import administer
+from orbit.server.run.lease import limits_for
+from orbit.server.run.serve import server
+from orbit.server.run.startup import UnfitServer, check_server
+from orbit.server.services import embedded
+from orbit.server.wake import Wake
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from concurrent.futures import Future
+
+    from orbit.protocol.embedded import Answer, Request, Serve
+
+LANES: Final = 3
+"""With as many lanes for reading and one for the lookout, the node has seven connections to the database."""
+CLIENTS: Final = 500
+"""Only the parent has the token, and it needs far fewer connections."""
+
+_EXPECTED: Final = (DatabaseError, MigrationError, UnfitServer, UnknownSchema, embedded.NotInstalled)
+
+
+def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Future[None]) -> int:
+    """Do what the parent has asked for, answer once, and return the exit code."""
+    try:
+        environment, name = Environment(os.environ), request.dsn_variable
+        dsn = DSN.parse(environment.secret(name), source=name, again=environment.again(name))
+        if isinstance(request, Migrate):
+            answer(Done(_migrate(dsn, check=request.check)))
+        else:
+            collect_less_often()
+            run(_serve(dsn, request, answer, parent_left), new_loop=uvloop.new_event_loop)
+    except (SettingsError, InvalidDSN) as error:
+        answer(Failed(str(error), wrong_setting=True))
+        return FAILURE
+    except _EXPECTED as error:
+        answer(Failed(str(error)))
+        return FAILURE
+    return 0
+
+
+def _migrate(dsn: DSN, *, check: bool) -> str:
+    """Return the id of the queue."""
+    if not check:
+        migrate(dsn)
+    return run(administer(dsn, embedded.queue_id if check else embedded.install))
+
+
+async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], parent_left: Future[None]) -> None:
+    limits = replace(limits_for(os.environ, embedded=True), connections=CLIENTS)
+    if request.log_level != "DEBUG":
+        logging.getLogger("uvicorn").setLevel(logging.WARNING)  # the parent says when it starts and stops
+    async with LanePool(dsn, LANES, name="node") as pool:
+        await check_server(pool)
+        await check_schema(pool)
+        queue_id = await pool.read(embedded.queue_id, budget_s=limits.transaction_s)
+        platform = Platform(pool=pool, wake=Wake(), limits=limits, parent_token=Secret(request.token))
+        node = server(create_app(platform, background=request.background), limits, lambda _: answer(Done(queue_id)))
+
+        def stop(_: object) -> None:
+            platform.draining.set()
+            node.should_exit = True
+
+        asyncio.wrap_future(parent_left).add_done_callback(stop)
+        with socket.socket(fileno=request.listener) as listening:
+            await node.serve(sockets=[listening])

@@ -1,0 +1,47 @@
+"""The way of a command to Orbit. An embedded one is started for the command, and stopped at its end."""
+
+from __future__ import annotations
+
+import logging
+import os
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from orbit.runtime.process.lifetime import received
+from receiver.django.installed import is_embedded as has_embedded_app
+from receiver.embedded.access import is_embedded, variables_for
+from receiver.embedded.child import GivenUp
+from receiver.embedded.node import Node
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+SERVICES: Final = frozenset({"consume", "work"})
+"""The commands that run until they are stopped. The node of any other only answers, so a look changes nothing."""
+
+
+def orbit_variables() -> Mapping[str, str]:
+    """Return the environment, for an embedded Orbit with the address and the token of this command's node.
+
+    The first call blocks, and needs a thread without an event loop. Raises EmbeddedFailed, DatabaseError, and the
+    errors of wrong settings.
+    """
+    started = _start() if click.get_current_context(silent=True) else None
+    return os.environ if started is None else variables_for(*started, os.environ)
+
+
+@cache
+def _start() -> tuple[Node, str] | None:
+    if not is_embedded(os.environ, asked_for=has_embedded_app()):
+        return None
+    context = click.get_current_context()
+    is_service = context.command.name in SERVICES
+    level = logging.getLevelName(logging.root.level) if is_service else "WARNING"
+    node = Node(os.environ, background=is_service, log_level=level)
+    context.find_root().call_on_close(node.stop)
+    try:
+        return node, node.start(give_up=received)
+    except GivenUp:
+        raise SystemExit(0) from None  # a service was stopped before it had begun

@@ -1,0 +1,21 @@
+"""The app's configuration."""
+
+from __future__ import annotations
+
+from django.apps import AppConfig
+from django.core.exceptions import ImproperlyConfigured
+
+from receiver.django.installed import APP, EMBEDDED_APP
+
+
+class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
+    """Says that the project's Orbit is in its own database. A web process imports nothing more for it."""
+
+    name = EMBEDDED_APP
+    label = "receiver_embedded"
+    verbose_name = "Embedded Orbit"
+
+    def ready(self) -> None:
+        """Raise ImproperlyConfigured without the app that has the outbox and the commands."""
+        if not self.apps.is_installed(APP):
+            raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{APP}" in INSTALLED_APPS')

@@ -1,0 +1,1 @@
+"""Each of these migrations has the newest revision of Orbit's tables in its name."""

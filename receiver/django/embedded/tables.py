@@ -1,0 +1,35 @@
+"""Orbit's tables in Django's migrations."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from django.core.management import CommandError
+
+from orbit.mysql.errors import DatabaseError
+from orbit.runtime.advice import as_typed
+from receiver.django.installed import alias
+from receiver.django.under_test import is_under_test
+
+
+def migrate(_apps: Any, editor: Any) -> None:
+    """Bring Orbit's tables to the installed release. Workers of an older one can go on meanwhile.
+
+    A test database gets none. Tests run their tasks without Orbit, and the tables would only slow their start down.
+    """
+    connection = editor.connection
+    if connection.alias != alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
+        return
+    # Django imports every migration for each `runserver` and each test run, which need none of this.
+    from receiver.django.config import from_running_django  # noqa: PLC0415
+    from receiver.embedded.child import EmbeddedFailed  # noqa: PLC0415
+    from receiver.embedded.install import install  # noqa: PLC0415
+    from receiver.settings import DSN_VARIABLE, WRONG  # noqa: PLC0415
+
+    # As for `manage.py receiver`, only Django's settings name the database.
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
+    try:
+        install(variables | from_running_django(variables))
+    except (EmbeddedFailed, DatabaseError, *WRONG) as error:
+        raise CommandError(as_typed(str(error))) from None

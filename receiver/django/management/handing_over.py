@@ -1,0 +1,53 @@
+"""A management command that hands its process over to one of this project's programs."""
+
+import os
+import shlex
+import sys
+from argparse import ArgumentParser
+from collections.abc import Callable
+from typing import ClassVar, Final, NoReturn
+
+from django.core.management import BaseCommand, CommandError
+
+from orbit.runtime import advice
+
+_DSN_VARIABLES: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE")
+"""They are not imported from `receiver.settings`, which would make --help wait for the SDK and SQLAlchemy."""
+
+
+class HandingOver(BaseCommand):  # type: ignore[misc]  # - Django ships no types
+    """Runs the program in this process with the given arguments, and never returns to manage.py."""
+
+    name: ClassVar[str]
+    in_a_program: ClassVar[str]
+    """What to use instead of `call_command`."""
+    launch: Callable[[], NoReturn]
+
+    def run_from_argv(self, argv: list[str]) -> NoReturn:
+        """Run the command, without the options that manage.py has already used."""
+        used = ArgumentParser(add_help=False, allow_abbrev=False)
+        used.add_argument("--settings")
+        used.add_argument("--pythonpath")
+        options, rest = used.parse_known_args(argv[2:])
+        given = [f"--{name}={value}" for name, value in vars(options).items() if value]
+        advice.program = shlex.join([*_program(argv[0]), "receiver", *given])
+        sys.argv = [f"{argv[0]} {self.name}", *rest]
+        if "--reload" not in rest:  # its child runs this again, with settings that may read the variable
+            for name in _DSN_VARIABLES:
+                os.environ.pop(name, None)
+        self.launch()
+
+    def print_help(self, prog_name: str, subcommand: str) -> NoReturn:
+        """Answer `manage.py help`."""
+        self.run_from_argv([prog_name, subcommand, "--help"])
+
+    def create_parser(self, *_: object, **__: object) -> NoReturn:
+        """Refuse `call_command`, because the command takes over the signals and ends the process."""
+        raise CommandError(f"run `manage.py {self.name} --help`; inside a program, use {self.in_a_program}")
+
+
+def _program(path: str) -> list[str]:
+    """Return the words that start this program again, from its `sys.argv[0]`."""
+    if path.endswith("__main__.py") and (spec := sys.modules["__main__"].__spec__) is not None and spec.parent:
+        return ["python", "-m", spec.parent]
+    return ["python", path] if path.endswith(".py") else [path]

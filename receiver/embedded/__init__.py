@@ -1,0 +1,7 @@
+"""An Orbit whose tables are in the receiver's database, and whose node is a child of this process.
+
+child     starts the server's program, which the receiver never imports, and reads its answer
+node      keeps a node running on a socket of this process
+install   creates and upgrades the tables, and changes between an embedded and a separate Orbit
+access    finds out which Orbit a command uses, and gives it the address and the token
+"""

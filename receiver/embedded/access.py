@@ -1,0 +1,47 @@
+"""Which Orbit a command uses."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.settings import Environment
+from receiver.embedded.child import EmbeddedFailed
+from receiver.embedded.install import recorded_queue, refuse_url
+from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, URL_VARIABLE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.embedded.node import Node
+
+_OF_SEPARATE: Final = (
+    *(URL_VARIABLE, "ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE", "ORBIT_QUEUE_ID"),
+    *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
+)
+
+
+def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
+    """Whether the database's embedded Orbit is to be used. A Django project has `asked_for` it with its app.
+
+    The database is only asked if the settings have nothing of a separate Orbit. This blocks. Raises EmbeddedFailed,
+    DatabaseError, and the errors of wrong settings.
+    """
+    environment = Environment(variables)
+    if asked_for:
+        refuse_url(variables)
+    elif any(map(environment.optional, _OF_SEPARATE)) or environment.optional_secret(DSN_VARIABLE) is None:
+        return False
+    recorded = recorded_queue(variables) is not None
+    if asked_for and not recorded:
+        raise EmbeddedFailed(
+            "the database has no embedded Orbit; run Django's `migrate`. If that has nothing to do, and no backup is"
+            " being loaded, run: receiver init --embedded"
+        )
+    return recorded
+
+
+def variables_for(node: Node, queue_id: str, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables with those that lead to the node. They have its token, so keep them out of `os.environ`."""
+    others = {name: value for name, value in variables.items() if name not in _OF_SEPARATE}
+    own = {URL_VARIABLE: node.url, "ORBIT_TOKEN": node.token.reveal(), "ORBIT_QUEUE_ID": queue_id}
+    return others | own | {EMBEDDED_VARIABLE: "1"}

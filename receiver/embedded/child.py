@@ -1,0 +1,108 @@
+"""One child process with the server's program. It ends when this process closes the link, or ends itself."""
+
+from __future__ import annotations
+
+import os
+import selectors
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+import msgspec
+
+from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from orbit.protocol.embedded import Request
+
+_STOP_S: Final = 3.0
+"""The child limits its own end to less, unless it is frozen."""
+_LOOK_S: Final = 0.1
+_OF_THE_PARENT: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
+
+_not_for_forks: Final[WeakSet[socket.socket]] = WeakSet()
+
+
+class EmbeddedFailed(Exception):
+    """The embedded Orbit cannot be installed or started. `wrong_setting` says that another try will fail too."""
+
+    def __init__(self, reason: str, *, wrong_setting: bool = False) -> None:
+        super().__init__(reason)
+        self.wrong_setting = wrong_setting
+
+
+class GivenUp(Exception):
+    """The caller has stopped waiting for the answer."""
+
+
+def close_in_forks(one: socket.socket) -> None:
+    """Keep a socket from the forks of this process. One that had the link would keep the child alive."""
+    _not_for_forks.add(one)
+
+
+def _close_inherited() -> None:
+    for one in _not_for_forks:
+        one.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited)
+
+
+class Child:
+    """The methods block. The request goes through the link, so no command line or environment has its token."""
+
+    def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
+        """Start the process, with `variables` as its environment. Raises OSError."""
+        self._link, theirs = socket.socketpair()
+        close_in_forks(self._link)
+        close_in_forks(theirs)
+        self._link.setblocking(True)
+        self._link.sendall(msgspec.json.encode(request) + b"\n")
+        environment = {name: value for name, value in variables.items() if name not in _OF_THE_PARENT}
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603 - our own program
+                # With -P, a folder of the project, such as its alembic/, hides no library.
+                [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
+                env=environment | {"ORBIT_TABLES": "embedded"},
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno(), *([request.listener] if isinstance(request, Serve) else [])],
+                start_new_session=True,  # Ctrl-C is only for the parent, also while the child is still starting
+            )
+
+    def answer(self, give_up: Callable[[], object] = lambda: False) -> str:
+        """Wait for the answer, and return the id of the queue. Raises EmbeddedFailed and GivenUp."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._link, selectors.EVENT_READ)
+            while not selector.select(_LOOK_S):
+                if give_up():
+                    raise GivenUp
+        try:
+            with self._link.makefile("rb") as lines:
+                line = lines.readline()
+        except ConnectionResetError:  # it has not even read the request
+            line = b""
+        if not line:
+            raise EmbeddedFailed(f"the process of the embedded Orbit has ended with {self._process.wait()}")
+        answer: Answer = msgspec.json.decode(line, type=Answer)
+        if isinstance(answer, Failed):
+            raise EmbeddedFailed(answer.reason, wrong_setting=answer.wrong_setting)
+        return answer.queue_id
+
+    def wait(self) -> int:
+        """Wait for the end of the process, and return its exit code, which is negative after a signal."""
+        return self._process.wait()
+
+    def stop(self) -> None:
+        """End the process, and wait for that. Safe to repeat."""
+        self._link.close()
+        try:
+            self._process.wait(_STOP_S)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()

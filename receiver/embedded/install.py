@@ -1,0 +1,107 @@
+"""Give a database an embedded Orbit, upgrade it, or take it away. The functions block, and are safe to repeat.
+
+They raise EmbeddedFailed, DatabaseError, and the errors of wrong settings. The receiver's own tables must exist.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from orbit.mysql.lane import Lane
+from orbit.protocol.embedded import Migrate
+from orbit.runtime.process import loop
+from orbit.runtime.settings import Environment, SettingsError
+from receiver.embedded.child import Child, EmbeddedFailed
+from receiver.inbox.access import if_migrated, sql
+from receiver.inbox.state import CALL_S
+from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
+from receiver.setup import mode
+from receiver.setup.binding import DATABASE_ID
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from orbit.mysql.transaction import Transaction
+
+T = TypeVar("T")
+
+_RECEIVES: Final = sql("SELECT 1 FROM receiver_state WHERE name = $name LIMIT 1")
+_UNANSWERED: Final = sql(
+    "SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"
+    " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
+)
+_FORGET_OTHERS: Final = sql("DELETE FROM receiver_state WHERE name = $name AND queue_id <> $queue_id")
+
+_HAS_SEPARATE: Final = (
+    "this database gets the results of a separate Orbit, and two Orbits cannot share an outbox. To leave that one, let"
+    " its tasks end, stop its workers, and run: receiver init --embedded --switch"
+)
+_STILL_SENDING: Final = (
+    "the outbox has waiting tasks for the separate Orbit; let its workers run until `receiver outbox list` is empty"
+)
+
+
+def refuse_url(variables: Mapping[str, str]) -> None:
+    """Raise SettingsError if the settings also name a separate Orbit."""
+    if Environment(variables).optional(URL_VARIABLE) is not None:
+        raise SettingsError(
+            URL_VARIABLE, "names a separate Orbit, but an embedded one is asked for; choose one of them"
+        )
+
+
+def recorded_queue(variables: Mapping[str, str]) -> str | None:
+    """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
+
+    async def read() -> str | None:
+        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
+            return await if_migrated(lane.read(mode.embedded_queue, budget_s=CALL_S))
+
+    return loop.run(read())
+
+
+def install(variables: Mapping[str, str], *, switch: bool = False) -> None:
+    """Create or upgrade the embedded Orbit. Only with `switch`, it may take the place of a separate one."""
+    refuse_url(variables)
+    if not switch:
+        _commit(variables, _refuse_separate)
+    queue_id = migrate(variables)
+    _commit(variables, partial(_take_over, queue_id=queue_id))
+
+
+def migrate(variables: Mapping[str, str], *, check: bool = False) -> str:
+    """Create or upgrade Orbit's tables, and return the queue's id. With `check`, fail if there is something to do."""
+    child = Child(Migrate(dsn_variable=DSN_VARIABLE, log_level="WARNING", check=check), variables)
+    try:
+        return child.answer()
+    finally:
+        child.stop()
+
+
+def leave(variables: Mapping[str, str]) -> None:
+    """Record that the database has no embedded Orbit. Its tables stay."""
+    _commit(variables, partial(mode.record, queue_id=None))
+
+
+async def _refuse_separate(transaction: Transaction) -> None:
+    receives = await transaction.fetch_one(_RECEIVES, {"name": DATABASE_ID}) is not None
+    if receives and await mode.embedded_queue(transaction) is None:
+        raise EmbeddedFailed(_HAS_SEPARATE, wrong_setting=True)
+
+
+async def _take_over(transaction: Transaction, queue_id: str) -> None:
+    if await mode.embedded_queue(transaction) == queue_id:
+        return
+    if await transaction.fetch_one(_UNANSWERED, {"queue_id": queue_id}) is not None:
+        raise EmbeddedFailed(_STILL_SENDING)
+    # A relay only sends a task that names no queue if no other queue has a receiver in its database.
+    await transaction.execute(_FORGET_OTHERS, {"name": DATABASE_ID, "queue_id": queue_id})
+    await mode.record(transaction, queue_id)
+
+
+def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def commit() -> T:
+        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
+            return await lane.run(work, budget_s=CALL_S)
+
+    return loop.run(commit())

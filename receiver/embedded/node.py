@@ -1,0 +1,104 @@
+"""Keep an embedded node running.
+
+This process holds the listening socket. So the address stays the same when the node is restarted, connections wait
+meanwhile instead of being refused, and no other program can take the port and get the token.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+from typing import TYPE_CHECKING, Final
+
+from orbit.protocol.embedded import Serve
+from orbit.protocol.json.values import Secret
+from orbit.runtime.logs import get_logger
+from receiver.embedded.child import Child, EmbeddedFailed, GivenUp, close_in_forks
+from receiver.inbox.names import DSN_VARIABLE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+AGAIN_S: Final = 1.0
+"""The pause after a node could not be started again, for example because the database is away."""
+
+_log: Final = get_logger(__name__)
+
+
+class Node:
+    """The methods block. A thread starts the node again whenever it ends, until `stop`."""
+
+    def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str) -> None:
+        """Listen. Only with `background`, the node ends leases, fires schedules and removes tasks. Raises OSError."""
+        self._variables = dict(variables)
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        # Accepted sockets inherit this. Without it, the body of each answer would wait for a delayed TCP ACK.
+        self._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        close_in_forks(self._listener)
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self.token = Secret.new()
+        self._request = Serve(
+            dsn_variable=DSN_VARIABLE,
+            log_level=log_level,
+            listener=self._listener.fileno(),
+            token=self.token.reveal(),
+            background=background,
+        )
+        self._stopping = threading.Event()
+        self._changing = threading.Lock()
+        self._child: Child | None = None
+        """The node that accepts connections. Only `_start` has one that is still starting."""
+        self._keeper = threading.Thread(target=self._keep_running, name="receiver-node", daemon=True)
+
+    def start(self, give_up: Callable[[], object]) -> str:
+        """Return the queue's id as soon as the node accepts connections. Raises EmbeddedFailed, GivenUp and OSError."""
+        queue_id = self._start(give_up)
+        self._keeper.start()
+        return queue_id
+
+    def stop(self) -> None:
+        """End the node, and wait for that. Safe to repeat."""
+        with self._changing:
+            self._stopping.set()
+        if self._child is not None:
+            self._child.stop()
+        if self._keeper.is_alive():
+            self._keeper.join()
+        self._listener.close()
+
+    def _start(self, give_up: Callable[[], object]) -> str:
+        child = Child(self._request, self._variables)
+        try:
+            queue_id = child.answer(give_up)
+            with self._changing:
+                if self._stopping.is_set():
+                    raise GivenUp
+                self._child = child
+        except BaseException:
+            child.stop()
+            raise
+        return queue_id
+
+    def _keep_running(self) -> None:
+        while self._child is not None:
+            code = self._child.wait()
+            if self._stopping.is_set():
+                return
+            self._child.stop()
+            _log.error("the embedded node has ended", exit_code=code, effect="it is started again")
+            self._start_again()
+
+    def _start_again(self) -> None:
+        said = None
+        while not self._stopping.is_set():
+            try:
+                self._start(self._stopping.is_set)
+            except GivenUp:
+                return
+            except (EmbeddedFailed, OSError) as error:
+                if str(error) != said:
+                    _log.error("the embedded node cannot start", reason=(said := str(error)))
+                self._stopping.wait(AGAIN_S)
+            else:
+                _log.info("the embedded node runs again")
+                return

@@ -1,0 +1,19 @@
+"""An App whose task writes down the node's address and token, which it finds in memory, and its own environment."""
+
+import gc
+import os
+from pathlib import Path
+
+from receiver import App
+from receiver.embedded.node import Node
+
+app = App()
+
+
+@app.task("spy.report", every_s=1)
+def report():
+    gc.unfreeze()
+    (node,) = (one for one in gc.get_objects() if type(one) is Node)
+    draft = Path(os.environ["SPY_REPORT"] + ".draft")
+    draft.write_text(f"{node.url}\n{node.token.reveal()}\n{dict(os.environ)}")
+    draft.rename(os.environ["SPY_REPORT"])
