@@ -34,14 +34,15 @@ def settings(unit: Path) -> dict[str, list[str]]:
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_a_unit_starts_a_command_with_known_options_and_variables(unit: Path) -> None:
     (start,) = settings(unit)["ExecStart"]
-    program, name, *options = start.removeprefix("/opt/result-inbox/bin/").split()
+    program, name, *options = re.sub(r"^/opt/result-inbox/bin/|^\S+/python manage\.py ", "", start).split()
     command = COMMANDS[program].get_command(click.Context(COMMANDS[program]), name)
     assert command is not None
     command.make_context(name, options)  # raises for unknown options
-    for variable in re.findall(r"\b([A-Z][A-Z_]+)=", " ".join(settings(unit)["Environment"])):
+    environment = " ".join(settings(unit).get("Environment", []))
+    for variable in re.findall(r"\b([A-Z][A-Z_]+)=", environment):
         assert variable.removesuffix("_FILE") in PAGES
-    credentials = {one.partition(":")[0] for one in settings(unit)["LoadCredential"]}
-    assert credentials == set(re.findall(r"%d/(\w+)", " ".join(settings(unit)["Environment"])))
+    credentials = {one.partition(":")[0] for one in settings(unit).get("LoadCredential", [])}
+    assert credentials == set(re.findall(r"%d/(\w+)", environment))
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="only systemd can check the rest of a unit")
