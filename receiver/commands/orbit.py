@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 from functools import cache
@@ -28,15 +29,23 @@ def orbit_variables() -> Mapping[str, str]:
     The first call blocks, and needs a thread without an event loop. Raises EmbeddedFailed, DatabaseError, and the
     errors of wrong settings.
     """
-    started = _start() if click.get_current_context(silent=True) else None
+    return _variables(click.get_current_context(silent=True))
+
+
+async def find_orbit_variables() -> Mapping[str, str]:
+    """Like `orbit_variables`, inside an event loop. If this is cancelled, the node still ends with the command."""
+    return await asyncio.to_thread(_variables, click.get_current_context(silent=True))
+
+
+def _variables(context: click.Context | None) -> Mapping[str, str]:
+    started = None if context is None else _start(context)
     return os.environ if started is None else variables_for(*started, os.environ)
 
 
 @cache
-def _start() -> tuple[Node, str] | None:
+def _start(context: click.Context) -> tuple[Node, str] | None:
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
-    context = click.get_current_context()
     is_service = context.command.name in SERVICES
     level = logging.getLevelName(logging.root.level) if is_service else "WARNING"
     node = Node(os.environ, background=is_service, log_level=level)

@@ -16,8 +16,9 @@ from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import word
 from receiver.commands.errors import sentence
-from receiver.commands.orbit import orbit_variables
+from receiver.commands.orbit import find_orbit_variables
 from receiver.commands.run import say
+from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import VARIABLE
 from receiver.inbox.queries import CALL_S, Queries
 from receiver.quarantine.rows import Quarantine, State
@@ -65,11 +66,11 @@ async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: 
     If the call fails, print `otherwise` with the reason, and return None.
     """
     try:
-        variables = {name: value for name, value in orbit_variables().items() if name != VARIABLE}
+        variables = {name: value for name, value in (await find_orbit_variables()).items() if name != VARIABLE}
         settings = await located(load_consume(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await ask(client, settings.subscription_id)
-    except (OrbitError, *WRONG) as error:
+    except (OrbitError, EmbeddedFailed, *WRONG) as error:
         say(f"{otherwise}: {sentence(error)}")
         return None
 

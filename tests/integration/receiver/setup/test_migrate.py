@@ -101,7 +101,7 @@ async def test_the_lock_is_held_during_a_step_however_long_the_wait_for_it_was(
     old: ReceiverDSNs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With several hosts, connections are replaced after a while. The lock would be lost with its connection."""
-    monkeypatch.setattr(Hosts.__init__, "__kwdefaults__", {"longest_use_s": -1.0, "admit": None})
+    monkeypatch.setitem(Hosts.__init__.__kwdefaults__, "longest_use_s", -1.0)
     several = replace(old.admin, hosts=(old.admin.hosts[0], old.admin.hosts[0]))
     assert [step.version for step in await migrate(several, steps=[HELD])] == [2]
     assert await admin.sql(old.admin, "SELECT held FROM receiver_quarantine") == [(1,)]
