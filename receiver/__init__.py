@@ -36,6 +36,7 @@ __all__ = [
     "TaskResult",
     "Transaction",
     "include_name",
+    "include_name_embedded",
     "metadata",
     "outbox",
 ]
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction, Transaction
-    from receiver.inbox.schema import include_name, metadata
+    from receiver.inbox.schema import include_name, include_name_embedded, metadata
     from receiver.outbox.progress import TaskResult
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
@@ -58,7 +59,7 @@ else:
             "receiver.app.definition": "App",
             "receiver.handler.router": "Router",
             "receiver.handler.transaction": "SyncTransaction Transaction",
-            "receiver.inbox.schema": "include_name metadata",
+            "receiver.inbox.schema": "include_name include_name_embedded metadata",
             "receiver.outbox.progress": "TaskResult",
             "receiver.service": "Receiver",
             "receiver.setup.binding": "BindingRefused",

@@ -179,6 +179,15 @@ def include_name(name: str | None, type_: str, _parent_names: object = None, /) 
     return type_ != "table" or name not in metadata.tables
 
 
+def include_name_embedded(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
+    """Like `include_name`, but also hide an embedded Orbit's tables: its fence, and all that begin with `orbit_`.
+
+    This is a second function, because an application with a separate Orbit may have such tables of its own.
+    """
+    is_orbits = type_ == "table" and str(name).startswith(("orbit_", "0_orbit_fence", "zzz_orbit_fence"))
+    return not is_orbits and include_name(name, type_)
+
+
 def schema_sql() -> str:
     """Return the text of `schema.sql`, from the installed package or from the root of a checkout."""
     packaged = resources.files("receiver").joinpath("schema.sql")
