@@ -34,7 +34,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
 from orbit.server.records import baseline, fence
-from orbit.server.records.layout import EMBEDDED, VERSION_TABLE
+from orbit.server.records.layout import EMBEDDED, PREFIX, VERSION_TABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -112,34 +112,46 @@ def migrate(
     so otherwise it calls `warn`. Both happen before the first change.
     """
     target = DSN.parse(dsn, source="DSN") if isinstance(dsn, str) else dsn
+    with migrating(target, lock_timeout_s) as connection:
+        if EMBEDDED:
+            _check_fence(connection)
+        context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
+        if context.get_current_revision() is not None:
+            found, comment = connection.execute(_CURRENT).one()
+            if is_compatible(head_revision(), found, comment):
+                return
+            if found < FIRST_COMPATIBLE and found != revision:
+                if not force and _sees_nodes(connection):
+                    raise MigrationError(
+                        f"a node is connected, and {_HARM}. Nothing was changed. Stop all nodes and run this"
+                        " again, or accept the harm with --force"
+                    )
+                warn(f"{_HARM}; stop any that still run")
+        elif EMBEDDED:
+            _create_embedded(connection)
+        elif inspect(connection).has_table(PREFIX + VERSION_TABLE):
+            raise MigrationError(
+                "the database has the tables of an embedded Orbit. Nothing was changed. If it is the application's, run"
+                " `manage.py migrate` or `receiver migrate`; if it is a copy for a separate Orbit, orbit-admin adopt"
+            )
+        elif _is_oceanbase(connection):
+            _create_baseline(connection)
+        config = alembic_config()
+        config.attributes["connection"] = connection
+        upgrade(config, revision)
+        connection.commit()
+
+
+@contextmanager
+def migrating(dsn: DSN, lock_timeout_s: int = LOCK_TIMEOUT_S) -> Iterator[Connection]:
+    """Connect, and hold the lock for migrations. The errors of the database become MigrationError."""
     open_connection = partial(
-        connect, target, autocommit=False, row_lock_s=ROW_LOCK_TIMEOUT_S, metadata_lock_s=METADATA_LOCK_TIMEOUT_S
+        connect, dsn, autocommit=False, row_lock_s=ROW_LOCK_TIMEOUT_S, metadata_lock_s=METADATA_LOCK_TIMEOUT_S
     )
     engine = create_engine("mysql+pymysql://", creator=open_connection, poolclass=NullPool)
     try:
-        with engine.connect() as connection, _locked(connection, target, lock_timeout_s):
-            if EMBEDDED:
-                _check_fence(connection)
-            context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
-            if context.get_current_revision() is not None:
-                found, comment = connection.execute(_CURRENT).one()
-                if is_compatible(head_revision(), found, comment):
-                    return
-                if found < FIRST_COMPATIBLE and found != revision:
-                    if not force and _sees_nodes(connection):
-                        raise MigrationError(
-                            f"a node is connected, and {_HARM}. Nothing was changed. Stop all nodes and run this"
-                            " again, or accept the harm with --force"
-                        )
-                    warn(f"{_HARM}; stop any that still run")
-            elif EMBEDDED:
-                _create_embedded(connection)
-            elif _is_oceanbase(connection):
-                _create_baseline(connection)
-            config = alembic_config()
-            config.attributes["connection"] = connection
-            upgrade(config, revision)
-            connection.commit()
+        with engine.connect() as connection, _locked(connection, dsn, lock_timeout_s):
+            yield connection
     except CommandError:
         # Alembic does not know the recorded revision, so it is from another version.
         raise MigrationError("the database's schema is from another version of the platform") from None

@@ -10,6 +10,7 @@ import click
 from orbit.runtime.output import write_lines
 from orbit.runtime.process.loop import run
 from orbit.runtime.settings import Environment
+from orbit.server.records.adopt import adopt as adopt_copy
 from orbit.server.records.migrate import migrate as bring_up_to_date
 from orbit.server.run import manage
 from orbit.server.run.bootstrap import bootstrap as make_credential
@@ -44,6 +45,20 @@ def migrate(*, force: bool) -> None:
         run(check_server_of(dsn))
         bring_up_to_date(dsn, force=force, warn=lambda harm: click.echo(f"Warning: {harm}", err=True))
         write_lines("orbit_schema_migrated=true")
+
+
+@main.command()
+def adopt() -> None:
+    """Turn a copy of an embedded Orbit into a separate one.
+
+    Stop all workers, and load a dump of the tables orbit_*, 0_orbit_fence and zzz_orbit_fence into an empty database.
+    Its tasks, schedules and subscriptions stay. Their application, namespace, environment and queue are named
+    `embedded`; create credentials for these names. The account also needs DROP. You can interrupt this and repeat it.
+    """
+    dsn = database(Environment(os.environ))
+    with errors_end_the_command():
+        adopt_copy(manage.durable(dsn))
+        write_lines("orbit_schema_adopted=true")
 
 
 @main.command(

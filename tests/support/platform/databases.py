@@ -37,7 +37,7 @@ def fresh_platform(mysql: MySQLServer) -> Iterator[DSN]:
                     cursor.execute(statement)
             else:
                 migrate(dsn)
-                _migrated.extend(list(_statements(cursor)))
+                _migrated.extend(list(statements_of(cursor)))
         yield dsn
     finally:
         mysql.drop_database(database)
@@ -57,7 +57,8 @@ def _emptied(seekdb: MySQLServer) -> Iterator[DSN]:
     _unused.append(dsn)
 
 
-def _statements(cursor) -> Iterator[str]:
+def statements_of(cursor) -> Iterator[str]:
+    """The statements that create the tables of a database, with their rows."""
     cursor.execute("SHOW TABLES")
     for (table,) in cursor.fetchall():
         cursor.execute(f"SHOW CREATE TABLE {table}")

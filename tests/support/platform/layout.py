@@ -10,9 +10,11 @@ import re
 import pytest
 
 from orbit.server.records.columns import refresh_derived
-from orbit.server.records.layout import EMBEDDED, PREFIX
+from orbit.server.records.layout import EMBEDDED, PREFIX, VARIABLE
 from orbit.server.records.tables import deliveries, metadata, tasks
 
+THIS_LAYOUT = {VARIABLE: "embedded" if EMBEDDED else "separate"}
+"""For the environment of a process that shares a database with the tests."""
 separate_only = pytest.mark.skipif(EMBEDDED, reason="only a separate Orbit has this")
 
 _NAMES = "|".join(["alembic_version", *(name.removeprefix(PREFIX) for name in metadata.tables)])

@@ -20,6 +20,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from tests.support.checkout import ROOT
+from tests.support.platform.layout import THIS_LAYOUT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -96,9 +97,11 @@ async def python(
 ) -> Forked | asyncio.subprocess.Process:
     """Start a file, a folder, or `-m` and a module. Each stream is PIPE, DEVNULL or a descriptor.
 
-    Python reads its own variables only when it starts. So with one of them, the program starts from nothing.
+    Python reads its own variables only when it starts. So with one of them, the program starts from nothing. The same
+    holds for another layout of Orbit's tables than that of the tests.
     """
-    if any(name.startswith("PYTHON") for name in env):
+    other_layout = any(env.get(name, ours) != ours for name, ours in THIS_LAYOUT.items())
+    if other_layout or any(name.startswith("PYTHON") for name in env):
         return await asyncio.create_subprocess_exec(
             sys.executable, *arguments, env=env, cwd=cwd, stdin=stdin, stdout=stdout, stderr=stderr
         )
@@ -116,7 +119,7 @@ def _server() -> socket.socket:
         server = subprocess.Popen(
             [sys.executable, "-m", "tests.support.processes.fork_server"],
             cwd=ROOT,
-            env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)},
+            env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **THIS_LAYOUT},
             stdin=theirs,
             stdout=theirs,
         )

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 from alembic.script import ScriptDirectory
@@ -35,24 +35,14 @@ from orbit.server.records.tables import metadata
 from tests.support.database import admin
 from tests.support.database.lanes import closing
 from tests.support.platform.databases import fresh_platform
+from tests.support.platform.layout import separate_only
+from tests.support.platform.shapes import SHAPE, ask, shape
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
-# Every ALTER TABLE writes the character sets of a generated column's literals anew, so they are not compared.
-SHAPE = {
-    "tables": "SELECT table_name, engine, table_collation, row_format, table_comment FROM information_schema.tables"
-    " WHERE table_schema = %s AND table_name != 'alembic_version' ORDER BY 1",
-    "columns": "SELECT table_name, ordinal_position, column_name, column_type, is_nullable, column_default,"
-    " collation_name, extra, REPLACE(REPLACE(generation_expression, '_utf8mb4', ''), '_ascii', ''), column_comment"
-    " FROM information_schema.columns"
-    " WHERE table_schema = %s AND table_name != 'alembic_version' ORDER BY 1, 2",
-    "indexes": "SELECT table_name, index_name, seq_in_index, column_name, non_unique, sub_part, collation, index_type"
-    " FROM information_schema.statistics WHERE table_schema = %s AND table_name != 'alembic_version' ORDER BY 1, 2, 3",
-    "constraints": "SELECT table_name, constraint_name, constraint_type FROM information_schema.table_constraints"
-    " WHERE table_schema = %s AND table_name != 'alembic_version' ORDER BY 1, 2",
-}
+pytestmark = separate_only
 
 
 @contextmanager
@@ -75,18 +65,6 @@ def migrated_dsn(mysql: MySQLServer) -> Iterator[DSN]:
     """A platform database whose schema the test may change."""
     with fresh_platform(mysql) as dsn:
         yield dsn
-
-
-def ask(mysql: MySQLServer, dsn: DSN, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
-    """Run a statement in the database as its administrator."""
-    with admin_cursor(mysql.admin.with_database(dsn.database)) as cursor:
-        cursor.execute(statement, parameters or None)
-        return list(cursor.fetchall())
-
-
-def shape(mysql: MySQLServer, dsn: DSN) -> dict[str, list[tuple[Any, ...]]]:
-    """Everything that information_schema says about the platform's tables."""
-    return {what: ask(mysql, dsn, statement, dsn.database) for what, statement in SHAPE.items()}
 
 
 @cache

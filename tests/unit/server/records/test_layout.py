@@ -13,14 +13,14 @@ import orbit.server
 from orbit.server.records.layout import PREFIX, VARIABLE
 from orbit.server.records.tables import metadata
 
+ROOT = Path(orbit.server.__file__).parent
 NAMES = "|".join(["alembic_version", *(name.removeprefix(PREFIX) for name in metadata.tables)])
 WRITTEN_OUT = re.compile(rf"(?:FROM|JOIN|INTO|(?<!KEY )UPDATE|TABLE)\s+(?:{NAMES})\b|^(?:{NAMES}) (?:AS|FORCE)\b")
 
 
 def test_no_sql_text_writes_out_the_name_of_a_table() -> None:
     """In an embedded Orbit, such a statement would use the application's table of that name."""
-    root = Path(orbit.server.__file__).parent
-    sources = [one for one in root.rglob("*.py") if one.parent.name != "versions" or one.name >= "r0044"]
+    sources = [one for one in ROOT.rglob("*.py") if one.parent.name != "versions" or one.name >= "r0044"]
     assert len(sources) > 20
     found = [
         (source.name, match[0])
@@ -29,6 +29,20 @@ def test_no_sql_text_writes_out_the_name_of_a_table() -> None:
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and (match := WRITTEN_OUT.search(node.value))
     ]
     assert found == []
+
+
+def test_each_update_in_raw_sql_refreshes_the_derived_columns() -> None:
+    """Otherwise an embedded schema refuses it, but only if it happens to change one of them."""
+    texts = [
+        ast.unparse(node)
+        for source in ROOT.rglob("*.py")
+        for node in ast.walk(ast.parse(source.read_text()))
+        if isinstance(node, ast.JoinedStr)
+    ]
+    updates = [(match[1], text) for text in texts if (match := re.search(r"UPDATE \{(tasks|deliveries)}", text))]
+    assert updates
+    for table, text in updates:
+        assert re.search(rf"\{{refresh_derived\({table}\)}}(\\n)? *WHERE", text), text
 
 
 def test_an_unknown_layout_ends_the_process_with_one_line() -> None:
