@@ -65,12 +65,16 @@ test: $(installed) ## Run the tests on a real MySQL, four files at a time
 test-long: $(installed) ## Run the tests that take too long for `make test`
 	@pytest $(parallel) -m long
 
+.PHONY: test-embedded
+test-embedded: $(installed) ## Run the platform's tests on the tables of an embedded Orbit
+	@ORBIT_TABLES=embedded pytest $(parallel) tests/integration/server
+
 .PHONY: test-all
 test-all: export CI = true
 test-all: ## Run the linters and every test; `.ci/run all` first installs the programs that they need
 	@missing=$$(.ci/missing all) && [ -z "$$missing" ] || { \
 	  echo "This needs Debian's packages" $$missing "or their programs. \`.ci/run all\` installs them." >&2; exit 1; }
-	@for target in lint test test-long test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
+	@for target in lint test test-long test-embedded test-lowest test-django compat test-oceanbase test-mysql-8.4; do \
 	  $(MAKE) $$target || exit; \
 	done
 

@@ -16,8 +16,10 @@ from click.testing import CliRunner
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
+from orbit.server.records.layout import EMBEDDED
 from orbit.server.run import admin, cli
 from tests.support.checkout import ROOT
+from tests.support.platform.layout import THIS_LAYOUT
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials, refusing_database
 from tests.support.platform.reviews import Floor, resolve
 from tests.support.processes.waiting import DEADLINE_S, eventually
@@ -40,7 +42,7 @@ def run(program: str, *arguments: str, **environment: str) -> subprocess.Complet
     """Run one of the commands to its end, in an environment that says nothing but `environment`."""
     return subprocess.run(
         [sys.executable, ROOT / "cmd" / program, *arguments],
-        env={"PYTHONPATH": str(ROOT), "PATH": os.environ["PATH"], **environment},
+        env={"PYTHONPATH": str(ROOT), "PATH": os.environ["PATH"], **THIS_LAYOUT, **environment},
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -146,7 +148,7 @@ def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: D
 
     for failed in (made, served):
         assert failed.returncode == 1
-        assert "run orbit-admin migrate" in failed.stderr
+        assert ("`receiver migrate`" if EMBEDDED else "run orbit-admin migrate") in failed.stderr
         assert failed.stdout == ""
     assert not output.exists()
 

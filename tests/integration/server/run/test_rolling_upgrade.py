@@ -23,9 +23,10 @@ from tests.support.sdk.runners import counted, quick, running
 
 REVISION = """
 from alembic import op
+from orbit.server.records.tables import tasks
 revision, down_revision = "9999", "{}"
 def upgrade():
-    op.execute("ALTER TABLE tasks ADD COLUMN later INT NOT NULL DEFAULT 7 AFTER task_id, ADD INDEX by_later (later)")
+    op.execute(f"ALTER TABLE {{tasks}} ADD later INT NOT NULL DEFAULT 7 AFTER task_id, ADD INDEX by_later (later)")
 """
 
 

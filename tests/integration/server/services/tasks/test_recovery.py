@@ -13,6 +13,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id, parse_time
 from orbit.protocol.worker.attempt import Disposition, Outcome
+from orbit.server.records.layout import table_name
 from orbit.server.records.task_reads import LIST
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve, retry
@@ -401,5 +402,5 @@ async def test_listing_reads_one_range_of_one_index_and_sorts_nothing(node: Node
         return await tx.fetch(statement, parameters)
 
     [(plan,)] = await node.platform.pool.read(explain, budget_s=10.0)
-    assert "Index range scan on tasks using ix_tasks_listed" in plan
+    assert f"Index range scan on {table_name('tasks')} using ix_tasks_listed" in plan
     assert "Sort" not in plan

@@ -19,6 +19,7 @@ from orbit.protocol.worker.frames import Capability
 from orbit.server.decide.dispatch import AGE_S
 from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as claim_sql
+from orbit.server.records.layout import table_name
 from orbit.server.services import queues
 from orbit.server.services.workers import candidates, claim, situation
 from orbit.server.services.workers.assignments import Next
@@ -707,7 +708,8 @@ async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     ]
     for statement, parameters in by_index:
         plan = await explained(shop, statement, parameters)
-        scanned = [row for row in plan if row["type"] == "ALL" and row["table"] in {"tasks", "attempts"}]
+        large = {table_name("tasks"), table_name("attempts")}
+        scanned = [row for row in plan if row["type"] == "ALL" and row["table"] in large]
         assert scanned == [], statement.text
 
 

@@ -9,6 +9,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
 from orbit.server.records import claims as claim_sql
+from orbit.server.records.layout import table_name
 from orbit.server.services.workers import ruling
 from orbit.server.services.workers.assignments import Next
 from tests.support.database.lanes import undone
@@ -226,7 +227,7 @@ async def test_the_searches_read_their_indexes_in_order(shop):
     async def plan(statement, parameters):
         explain = replace(statement, text="EXPLAIN FORMAT=TRADITIONAL " + statement.text.lstrip())
         rows = await undone(shop.platform.pool, lambda tx: tx.fetch(explain, parameters))
-        return [(row[4], row[6], "filesort" in (row[11] or "")) for row in rows if row[2] == "tasks"]
+        return [(row[4], row[6], "filesort" in (row[11] or "")) for row in rows if row[2] == table_name("tasks")]
 
     for count in (1, 500):
         ranges = [(f"h{one:03}", f"h{one:03}a") for one in range(count)]
