@@ -7,7 +7,7 @@ The messages name the variable, but not its value.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit.mysql.allowance import Allowance
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
@@ -26,6 +26,7 @@ from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
 from receiver.inbox import names
 from receiver.inbox.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
+from receiver.inbox.retention import EMBEDDED_RETENTION, RETENTION_VARIABLE, Retention, parse_retention
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
 
 if TYPE_CHECKING:
@@ -78,6 +79,7 @@ class ConsumeSettings(Settings):
     handler_name: str = ""
     """`package.module:name` of the handler, or UNNAMED. It is empty without a handler."""
     auto_replay: bool | None = None
+    chosen_retention: Retention | Literal["off"] | None = None
     calls_at_once: int | None = None
     """The concurrency of an app with `exactly_once` bodies, which must hold for these too."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
@@ -98,6 +100,13 @@ class ConsumeSettings(Settings):
         # Unlike the receiver's name, its subscription outlasts a rename and the loss of the database.
         handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
         return {**self.scope, "on_result": handler}
+
+    @property
+    def retention(self) -> Retention | None:
+        """How long `receiver work` keeps tasks, or None if it removes nothing."""
+        if self.chosen_retention is None:
+            return EMBEDDED_RETENTION if self.embedded else None
+        return None if self.chosen_retention == "off" else self.chosen_retention
 
     @property
     def repairs(self) -> bool:
@@ -147,6 +156,7 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         auto_replay=_auto_replay(variables),
         mistakes=load_mistakes(variables),
         allowance=_allowance(variables),
+        chosen_retention=_retention(variables),
     )
 
 
@@ -222,7 +232,8 @@ def wrong(variables: Mapping[str, str]) -> dict[str, str]:
         _subscription_id: "run: receiver init --subscribe",
     }
     found = {}
-    for read in (*readers, _consumer_name, _handler, wants_details, _auto_replay, load_mistakes, _allowance):
+    others = (_consumer_name, _handler, wants_details, _auto_replay, load_mistakes, _allowance, _retention)
+    for read in (*readers, *others):
         try:
             read(variables)
         except WRONG as error:
@@ -278,6 +289,11 @@ def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
 
 def _auto_replay(variables: Mapping[str, str]) -> bool | None:
     return _switch(variables, "RECEIVER_AUTO_REPLAY")
+
+
+def _retention(variables: Mapping[str, str]) -> Retention | Literal["off"] | None:
+    text = Environment(variables).optional(RETENTION_VARIABLE)
+    return None if text is None else parse_retention(text)
 
 
 def _switch(variables: Mapping[str, str], name: str) -> bool | None:

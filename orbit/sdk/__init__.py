@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.failures import FailureGroup, Failures
     from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
     from orbit.protocol.http.permissions import Permissions
+    from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
     from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
     from orbit.protocol.http.schedules import (
         CatchUp,
@@ -152,6 +153,7 @@ else:
             "orbit.protocol.http.failures": "FailureGroup Failures",
             "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
             "orbit.protocol.http.permissions": "Permissions",
+            "orbit.protocol.http.removal": "RemovalStatus RemoveTasks TasksRemoved",
             "orbit.protocol.http.replay": "EventTexts RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource",
             "orbit.protocol.http.schedules": (
                 "CatchUp DeclareSchedule Overlap Schedule ScheduleDeleted SchedulePage ScheduleSummary Skipped"
@@ -265,6 +267,8 @@ __all__ = [
     "Receipt",
     "RecoverySafety",
     "Refused",
+    "RemovalStatus",
+    "RemoveTasks",
     "RemovedEvents",
     "ReplayEntry",
     "ReplayPage",
@@ -301,6 +305,7 @@ __all__ = [
     "TaskSubmitted",
     "TaskSummary",
     "TaskTemplate",
+    "TasksRemoved",
     "Timing",
     "TraceContext",
     "TransportError",

@@ -18,6 +18,7 @@ from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permissions
+from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
 from orbit.protocol.http.tasks import (
     CreateSubscription,
@@ -312,6 +313,14 @@ class OrbitClient(ScheduleMethods):
     async def set_queue_limits(self, queue_id: str, limits: QueueLimits) -> Queue:
         """Replace all limits of a queue. A limit that is not given is removed. Safe to repeat."""
         return await self._http.call("PUT", f"{_queue(queue_id)}/limits", Queue, body=limits)
+
+    async def get_removal(self, queue_id: str) -> RemovalStatus:
+        """Return Orbit's time, and how far the queue's old tasks are removed. Safe to repeat."""
+        return await self._http.call("GET", f"{_queue(queue_id)}/removal", RemovalStatus)
+
+    async def remove_tasks(self, queue_id: str, request: RemoveTasks) -> TasksRemoved:
+        """Remove one page of a queue's old tasks for good. Safe to repeat."""
+        return await self._http.call("POST", f"{_queue(queue_id)}/removal", TasksRemoved, body=request)
 
     async def create_subscription(self, operation_key: str, subscription: CreateSubscription, /) -> Subscription:
         """Create a subscription to new events. Safe to repeat with the same key and content."""

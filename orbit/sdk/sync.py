@@ -207,6 +207,8 @@ class OrbitClient:
     pause_queue = _blocking(_Client.pause_queue)
     resume_queue = _blocking(_Client.resume_queue)
     set_queue_limits = _blocking(_Client.set_queue_limits)
+    get_removal = _blocking(_Client.get_removal)
+    remove_tasks = _blocking(_Client.remove_tasks)
     create_subscription = _blocking(_Client.create_subscription)
     get_subscription = _blocking(_Client.get_subscription)
     bind_subscription = _blocking(_Client.bind_subscription)

@@ -13,13 +13,14 @@ DURATIONS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 3
 
 
 class Tally:
-    """Counts requests by status, the open WebSockets by subprotocol, and occurrences of schedules by outcome."""
+    """Counts requests by status, open WebSockets by subprotocol, occurrences by outcome, and removed rows by table."""
 
     def __init__(self) -> None:
         self.requests: Counter[int] = Counter()
         self.durations = Distribution(DURATIONS_S)
         self.sessions: Counter[str] = Counter()
         self.occurrences: Counter[str] = Counter()
+        self.removed: Counter[str] = Counter()
 
     def answered(self, status: int, seconds: float) -> None:
         """Count one HTTP request."""

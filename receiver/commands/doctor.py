@@ -18,6 +18,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
+from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
 from receiver.commands.orbit import orbit_variables
@@ -29,6 +30,7 @@ from receiver.embedded.child import EmbeddedFailed
 from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
+from receiver.repair.prune.needs import lacks
 from receiver.restore.fence import CREATE, UNFENCED, is_paused
 from receiver.settings import DEFAULT_NAME, WRONG, exposure, load_consume, load_dsn, wrong
 from receiver.setup import advice
@@ -157,6 +159,8 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         starts &= check.state is not State.FAILED
         yield check
     if settings is not None and starts:
+        for check in await _retention(settings):
+            yield check
         facts, found, silent = await survey(settings, None)
         for reason in silent:
             yield Check(State.WARNING, "events", f"not checked: {reason}")
@@ -258,6 +262,21 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
     if database.unusable is not None:
         return Check(State.WARNING, name, f"{UNNOTICED}, because {database.unusable}", MIGRATE)
     return Check(State.OK, name)
+
+
+async def _retention(settings: ConsumeSettings) -> list[Check]:
+    if settings.retention is None:
+        return []
+    try:
+        async with (
+            OrbitClient(settings.url, settings.credentials) as client,
+            Lane(settings.dsn, name="receiver-doctor") as lane,
+        ):
+            found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
+    except expected() as error:
+        return [Check(State.FAILED, "retention", sentence(error))]
+    finished, failed = map(in_words, settings.retention)
+    return found or [Check(State.OK, "retention", f"`receiver work` keeps tasks for {finished}, if failed {failed}")]
 
 
 async def _handler(lane: Lane) -> AsyncIterator[Check]:

@@ -160,7 +160,7 @@ async def _work(
         drain_on_request(requests, shutdown, _stop_s(drain_s))
         try:
             if await shutdown.unless(find()):
-                await consume(settings, shutdown, http=http, page=page, while_ready=while_ready)
+                await consume(settings, shutdown, http=http, page=page, while_ready=while_ready, removes=True)
         except Exception as error:
             log_end(error, settings.subscription_id)
             raise

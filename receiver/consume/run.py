@@ -33,6 +33,8 @@ from receiver.outbox.commits import CommitWatch
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
+from receiver.repair.prune.needs import require_needs
+from receiver.repair.prune.retention import Remover
 from receiver.repair.verify.examine import consistent
 from receiver.repair.verify.rules import Scope
 from receiver.restore.fence import Fence
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
     from orbit.sdk import ConsumerCounts, Subscription
     from receiver.handler.transaction import OnResult
     from receiver.inbox.health import Health
+    from receiver.inbox.retention import Retention
     from receiver.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
@@ -91,15 +94,17 @@ async def consume(
     http: Address | None = None,
     page: ServePage | None = None,
     while_ready: Callable[[Monitor], AbstractAsyncContextManager[object]] = nullcontext,
+    removes: bool = False,
 ) -> None:
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
     With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
     `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `locate`.
+    With `removes`, apply their retention.
 
-    Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, OrbitError or DatabaseError before it
-    takes any deliveries, and OrbitError if the platform permanently refuses this consumer. During outages of the
-    platform or the database, it waits.
+    Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
+    DatabaseError before it takes any deliveries, and OrbitError if the platform permanently refuses this consumer.
+    During outages of the platform or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
     admission = Admission(settings, (fence := Fence(settings)).check, fence.check_server)
@@ -139,7 +144,7 @@ async def consume(
         )
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        relay = Relay(client, lanes, check.gone.removed_until, shutdown.drain)
+        relay = Relay(client, lanes, _never if settings.embedded else check.gone.removed_until, shutdown.drain)
         tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
         loss = LossWatch(check, lanes, recovery.replay_missing if settings.repairs else None, recovery.before_check)
@@ -163,7 +168,8 @@ async def consume(
         if page is not None:
             bound = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{bound}/")
-        checked = await shutdown.unless(_check_both(client, settings, probe, admission))
+        retention = settings.retention if removes else None
+        checked = await shutdown.unless(_check_both(client, settings, probe, admission, retention))
         if not (checked and await shutdown.unless(loss.start()) and await shutdown.unless(early.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -181,6 +187,9 @@ async def consume(
                 raising = fence.follow_storing(lanes)
                 commits = CommitWatch(lanes, allowance, relay.activity).run()
                 watches = [outages, early.run(), mistakes, relay.run(), commits, raising, allowance.close_spare()]
+                if retention is not None:
+                    remover = Remover(client, lanes, settings, fence.check, admission.earlier_names)
+                    watches.append(remover.run(retention))
                 await _run(consumer, relay, watches, shutdown)
         finally:
             _report_end(consumer.counts, tally.outcomes)
@@ -235,6 +244,10 @@ async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = 
         await asyncio.sleep(delay_s)
 
 
+async def _never() -> None:
+    """An embedded Orbit is restored together with the outbox, so no row comes back whose key it has forgotten."""
+
+
 def _name_in_log(handler: OnResult | None) -> str:
     if handler is None:
         return "none"
@@ -242,12 +255,16 @@ def _name_in_log(handler: OnResult | None) -> str:
     return named.__qualname__.removesuffix(".__call__")
 
 
-async def _check_both(client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission) -> None:
+async def _check_both(
+    client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, retention: Retention | None
+) -> None:
     subscription = await reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
+    if retention is not None:
+        await reach_orbit(partial(require_needs, client, probe.lane), has_answered=True)
     binding = await reach_orbit(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
     await note_handler(probe.lane, settings, admission.earlier_names)

@@ -12,6 +12,7 @@ event_sql, view_sql         all other SQL of the inbox and of the views, which `
 queries                     read-only queries for commands and the page
 state                       the receiver's notes in `receiver_state`
 body                        no I/O: the text of a stored event, whole or pruned
+retention                   no I/O: how long tasks are kept, and how a person writes that
 
 Nothing here knows the SDK.
 """

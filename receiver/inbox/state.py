@@ -25,8 +25,9 @@ CALL_S: Final = 10.0
 
 _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The name of a copy of `pruned_until` that only `receiver prune --tasks` writes. `pruned_until` itself does not prove
+"""The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove
 a prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive."""
+_REMOVED_UNTIL: Final = "removed_until"
 
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
@@ -81,9 +82,27 @@ async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> da
 async def note_pruned(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
     """Move the time of `pruned_until` forward, never back."""
     for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
-        before = await read(transaction, scope, name, lock=True)
-        if not before or parse_time(before, name) < until:
-            await write(transaction, scope, name, format_time(until))
+        await _move_forward(transaction, scope, name, until)
+
+
+async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
+    """Return the `occurred_at` up to which retention has removed events that Orbit had removed before, or None.
+
+    It can be later than `pruned_until`, and says nothing about an event that Orbit still has.
+    """
+    text = await read(transaction, scope, _REMOVED_UNTIL)
+    return parse_time(text, _REMOVED_UNTIL) if text else None
+
+
+async def note_removed(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
+    """Move the time of `removed_until` forward, never back."""
+    await _move_forward(transaction, scope, _REMOVED_UNTIL, until)
+
+
+async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name: str, until: datetime) -> None:
+    before = await setdefault(transaction, scope, name, format_time(until))
+    if not before or parse_time(before, name) < until:
+        await write(transaction, scope, name, format_time(until))
 
 
 async def usable(lane: Lane | LanePool) -> str | None:

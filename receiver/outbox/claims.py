@@ -69,7 +69,7 @@ MARK_FAILED: Final = sql(f"UPDATE {_BY_KEY} SET state = $state, reason = $reason
 class Claimed(NamedTuple):
     """A row that is to be submitted.
 
-    `old_since` is its `created_at` if it is older than a day, Orbit's shortest retention, and otherwise None.
+    `old_since` is its `created_at` if it is older than a day, the least `retention_days`, and otherwise None.
     """
 
     key: str

@@ -262,9 +262,11 @@ class Outbox:
             count += await self._change(RESUBMIT, entries)
         return count
 
-    async def unanswered(self, since: datetime | None = None) -> AsyncIterator[list[Entry]]:
-        """Return pages of this queue's rows that were submitted by now, and whose tasks have no stored result."""
-        async for _, entries in self._submitted(await self.now(), since):  # the relay goes on meanwhile
+    async def unanswered(
+        self, since: datetime | None = None, *, before: datetime | None = None
+    ) -> AsyncIterator[list[Entry]]:
+        """Return pages of this queue's rows that were submitted by now or `before`, and have no stored result."""
+        async for _, entries in self._submitted(before or await self.now(), since):  # the relay goes on meanwhile
             yield entries
 
     async def start_of_latest(self, count: int) -> datetime | None:

@@ -27,7 +27,7 @@ from receiver.quarantine.notice import named_insert, notice_of
 from receiver.quarantine.refusal import names_in
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import AsyncIterator, Collection, Mapping
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -110,6 +110,10 @@ _DISCARDED: Final = sql(f"SELECT event_id {_MINE} AND discarded_at IS NOT NULL")
 _DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_MINE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
+)
+_DISCARDED_BEFORE: Final = sql(
+    f"SELECT discarded_at, {_COLUMNS} {_MINE} AND discarded_at >= $at AND (discarded_at > $at OR delivery_id > $after)"
+    " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
 FORGET: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL")
 
@@ -219,6 +223,13 @@ class Quarantine:
         """Return those of the events that are discarded and not stored. Without the table, there are none."""
         rows = await if_migrated(self._fetch(_DISCARDED_AMONG, ids=list(event_ids)))
         return {event_id for (event_id,) in rows or ()}
+
+    async def discarded_before(self, before: datetime, most: int) -> AsyncIterator[list[Entry]]:
+        """Yield the entries that were discarded before a time, the oldest first, in pages of `most`."""
+        at, after = "1000-01-01", ""
+        while rows := await self._fetch(_DISCARDED_BEFORE, at=at, after=after, before=before, most=most):
+            yield [_entry(row[1:]) for row in rows]
+            at, after = rows[-1][:2]
 
     async def read(self, delivery_id: str) -> tuple[Entry, str] | None:
         """Return an entry with the text of its event, or None if there is none."""

@@ -73,6 +73,16 @@ async def delivery_pages(
         after = page.next
 
 
+async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> set[str]:
+    """Return those of these events that Orbit still has for the subscription. Raises OrbitError. Safe to cancel."""
+    found: set[str] = set()
+    while event_ids:
+        texts = (await client.read_events(subscription_id, list(event_ids[:PAGE]))).texts
+        found.update(one for one, text in zip(event_ids, texts, strict=False) if text is not None)
+        event_ids = event_ids[len(texts) :]
+    return found
+
+
 async def frozen(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
     """Read events from Orbit by id, skipping missing and invalid ones. Raises OrbitError. Safe to cancel."""
     while event_ids:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from receiver.inbox import event_sql
 from receiver.inbox.access import Rows, if_migrated
-from receiver.inbox.state import CALL_S, pruned_until
+from receiver.inbox.state import CALL_S, pruned_until, removed_until
 from receiver.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
@@ -27,6 +27,11 @@ class Excuses(NamedTuple):
     stored: set[str]
     discarded: set[str]
     pruned_until: datetime | None
+    removed_until: datetime | None = None
+
+    def removed(self, occurred_at: datetime | None) -> bool:
+        """Return whether the receiver's retention covers an event that Orbit no longer has."""
+        return bool(self.removed_until and occurred_at and occurred_at <= self.removed_until)
 
     def of(self, event_id: str, occurred_at: datetime | None) -> Literal["duplicate", "discarded", "pruned"] | None:
         """Return why an event need not be stored now, or None."""
@@ -47,7 +52,7 @@ async def read_excuses(
     scopes = [{**scope, "consumer_name": name} for name in (scope["consumer_name"], *earlier_names)]
     stored: set[str] = set()
     discarded: set[str] = set()
-    times = []
+    times, removals = [], []
     for one in scopes:
         rest = [event_id for event_id in event_ids if event_id not in stored]
         stored.update(row[0] for row in await Rows(lanes, one, CALL_S).fetch(event_sql.AMONG, event_ids=rest))
@@ -56,4 +61,5 @@ async def read_excuses(
             discarded |= await Quarantine(lanes, **one).discarded_among(rest)
             # Only after the inbox: a prune records its time before it removes rows.
             times.append(await if_migrated(lanes.read(partial(pruned_until, scope=one), budget_s=CALL_S)))
-    return Excuses(stored, discarded, max(filter(None, times), default=None))
+            removals.append(await if_migrated(lanes.read(partial(removed_until, scope=one), budget_s=CALL_S)))
+    return Excuses(stored, discarded, max(filter(None, times), default=None), max(filter(None, removals), default=None))

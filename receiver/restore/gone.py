@@ -94,7 +94,8 @@ class Gone:
             return note, [], []
         names = await names_of(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         excuses = await read_excuses(self._lanes, self._scope, names.others, times)
-        absent = [one for one, at in times.items() if not excuses.of(one, at) and one not in note.dismissed]
+        absent = [one for one, at in times.items() if not excuses.of(one, at) and not excuses.removed(at)]
+        absent = [one for one in absent if one not in note.dismissed]
         kept = {event.event_id async for event in frozen(self._client, self._subscription_id, absent)}
         return note, [one for one in absent if one not in kept], [one for one in absent if one in kept]
 

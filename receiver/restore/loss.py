@@ -13,7 +13,7 @@ import msgspec
 from orbit.protocol.http.acknowledged import Checkpoint
 from receiver.inbox import event_sql, state
 from receiver.inbox.access import if_migrated
-from receiver.restore.deliveries import frozen
+from receiver.restore.deliveries import events_in_orbit, frozen
 from receiver.restore.excused import read_excuses
 from receiver.restore.gone import Gone
 from receiver.setup.binding import unless_older
@@ -93,6 +93,9 @@ class LossCheck:
         async for event in frozen(self._client, self._subscription_id, rest):
             if excuses.of(event.event_id, event.occurred_at):
                 found.add(event.event_id)
+        if excuses.removed_until and (rest := [one for one in event_ids if one not in found]):
+            # Retention has removed these from both sides since they were listed. If they were lost, `gone` finds that.
+            found |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
         return found
 
     async def _since(self, checked: _Checked, *, advance: bool) -> list[str]:

@@ -85,6 +85,17 @@ async def lost_tasks(
         yield unknown
 
 
+async def removed_tasks(
+    client: OrbitClient, entries: list[Entry], removed_until: Callable[[], Awaitable[str | None]]
+) -> list[Entry]:
+    """Return those of the submitted rows whose tasks Orbit's retention has removed. Raises as `lost_tasks` does."""
+    if not entries or not (until := await removed_until()):
+        return []
+    old = [one for one in entries if _may_be_removed(one, parse_time(until, "removed_until"))]
+    known = await asyncio.gather(*(_in_orbit(client, one) for one in old))
+    return [one for one, has in zip(old, known, strict=True) if not has]
+
+
 async def _in_orbit(client: OrbitClient, entry: Entry) -> bool:
     try:
         await client.get_task(entry.task_id or "")

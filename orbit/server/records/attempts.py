@@ -188,10 +188,22 @@ TAKE_PERMIT: Final = compile_statement(
     )
 )
 """Take the permit of a key for an attempt, unless another attempt has it. PERMIT returns the current holder."""
+TOKEN_FLOOR: Final = " floor"  # noqa: S105 - no secret
+"""The key of a row with the highest token of the permits that were removed. No task's key has a blank."""
+_FLOOR: Final = concurrency_permits.alias("removed").c
 PERMIT: Final = compile_statement(
-    select(_PERMIT.attempt_id, _PERMIT.token).where(
-        _PERMIT.queue_id == bindparam("queue_id"), _PERMIT.concurrency_key == bindparam("concurrency_key")
-    )
+    select(
+        _PERMIT.attempt_id,
+        _PERMIT.token,
+        select(_FLOOR.token)
+        .where(_FLOOR.queue_id == bindparam("queue_id"), _FLOOR.concurrency_key == literal_column(f"'{TOKEN_FLOOR}'"))
+        .scalar_subquery(),
+    ).where(_PERMIT.queue_id == bindparam("queue_id"), _PERMIT.concurrency_key == bindparam("concurrency_key"))
+)
+SET_TOKEN: Final = compile_statement(
+    update(concurrency_permits)
+    .where(_PERMIT.queue_id == bindparam("the_queue_id"), _PERMIT.concurrency_key == bindparam("the_key"))
+    .values(token=bindparam("token"))
 )
 RELEASE_PERMIT: Final = compile_statement(
     update(concurrency_permits)

@@ -9,8 +9,11 @@ from sqlalchemy import Table, bindparam, delete, exists, literal_column, select,
 
 from orbit.mysql.statement import Statement, compile_statement, same
 from orbit.server.decide.delivery import OVER
+from orbit.server.records.attempts import TOKEN_FLOOR
 from orbit.server.records.tables import (
     attempts,
+    audit,
+    concurrency_permits,
     deliveries,
     events,
     evidence,
@@ -30,15 +33,23 @@ if TYPE_CHECKING:
 
 _T: Final = tasks.c
 _I: Final = worker_instances.c
-_BEFORE: Final = text("updated_at < UTC_TIMESTAMP(6) - INTERVAL :days DAY")
 _TASK_IDS: Final[BindParameter[Any]] = bindparam("task_ids", expanding=True)
 
 QUEUES: Final = compile_statement(
-    select(queues.c.queue_id, queues.c.retention_days)
+    select(queues.c.queue_id, literal_column("UTC_TIMESTAMP(6) - INTERVAL retention_days DAY"))
     .where(queues.c.retention_days.is_not(None))
     .order_by(queues.c.queue_id)
 )
-"""The queues that forget, and after how many days."""
+"""The queues that forget by themselves, and the time before which they do."""
+_FIRST_OPEN: Final = " UNION ALL ".join(
+    f"(SELECT created_at FROM {deliveries} FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
+    f" AND in_window = {in_window} AND state = '{state}'"
+    " ORDER BY subscription_id, in_window, state, delivery_no LIMIT 1)"
+    for in_window, state in ((0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED"))
+)
+OPEN_SINCE: Final = Statement(f"SELECT MIN(created_at) FROM ({_FIRST_OPEN}) AS firsts", ("subscription_id",) * 4)
+"""One statement, so that a delivery that changes its state meanwhile is not missed."""
+SUBSCRIPTIONS: Final = compile_statement(select(subscriptions.c.subscription_id).where(same(subscriptions, "queue_id")))
 APPLICATIONS: Final = compile_statement(
     select(_T.application_id)
     .distinct()
@@ -54,12 +65,12 @@ OLD: Final = compile_statement(
         _T.application_id == bindparam("application_id"),
         _T.state == bindparam("state"),
         after(_T.updated_at),
-        _BEFORE,
+        _T.updated_at < bindparam("before"),
     )
     .order_by(_T.queue_id, _T.application_id, _T.state, _T.updated_at, _T.task_id)
     .limit(bindparam("page"))
 )
-"""A page of tasks in one state that have not changed for so many days, the oldest first."""
+"""A page of tasks in one state that have not changed since a time, the oldest first."""
 _OPEN: Final = deliveries.c.state.not_in([literal_column(f"'{state}'") for state in sorted(OVER)])
 _UNDELIVERED: Final = exists(
     select(literal_column("1"))
@@ -70,12 +81,14 @@ _UNDELIVERED: Final = exists(
         (deliveries.c.subscription_id == subscriptions.c.subscription_id)
         & (deliveries.c.event_id == events.c.event_id),
     )
-    .where(events.c.task_id == _T.task_id, _OPEN)
+    .where(events.c.task_id == _T.task_id, _OPEN | (deliveries.c.updated_at >= bindparam("over_before")))
     .correlate(tasks)
 )
-_REMOVABLE: Final = select(_T.task_id).where(_T.task_id.in_(_TASK_IDS), ~_UNDELIVERED)
+_REMOVABLE: Final = select(_T.task_id, _T.operation_key, _T.concurrency_key).where(
+    _T.task_id.in_(_TASK_IDS), ~_UNDELIVERED
+)
 REMOVABLE: Final = compile_statement(_REMOVABLE)
-"""Those of some tasks whose events are all acknowledged or discarded. A finished task never changes again."""
+"""Those of some tasks whose deliveries were all over before a time. A finished task never changes again."""
 LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(skip_locked=True))
 NOTE_REMOVAL: Final = Statement(
     f"INSERT INTO {queue_removals} (queue_id, removed_until)"
@@ -109,7 +122,7 @@ FORGET: Final = Statement(
 EVENTS: Final = compile_statement(select(events.c.event_id).where(events.c.task_id.in_(_TASK_IDS)))
 ATTEMPTS: Final = compile_statement(select(attempts.c.attempt_id).where(attempts.c.task_id.in_(_TASK_IDS)))
 DELIVERIES: Final = compile_statement(
-    select(deliveries.c.delivery_no)
+    select(deliveries.c.delivery_no, deliveries.c.delivery_id)
     .join_from(subscriptions, deliveries, deliveries.c.subscription_id == subscriptions.c.subscription_id)
     .where(
         subscriptions.c.queue_id == bindparam("queue_id"),
@@ -131,6 +144,19 @@ REMOVE: Final = {
     "tasks": _remove(tasks, "task_id", "task_ids"),
 }
 """One DELETE for each table, in the order of locks."""
+REMOVE_OPERATIONS: Final = _remove(operations, "resource_id", "ids")
+REMOVE_AUDIT: Final = _remove(audit, "object_id", "ids")
+
+_PERMITS: Final = f"FROM {concurrency_permits} WHERE queue_id = %s AND concurrency_key IN (%s)"
+LOCK_FREE_PERMITS: Final = Statement(
+    f"SELECT concurrency_key, token {_PERMITS} AND attempt_id IS NULL FOR UPDATE SKIP LOCKED", ("queue_id", "keys")
+)
+RAISE_FLOOR: Final = Statement(
+    f"INSERT INTO {concurrency_permits} (queue_id, concurrency_key, token, updated_at)"
+    f" VALUES (%s, '{TOKEN_FLOOR}', %s, UTC_TIMESTAMP(6)) ON DUPLICATE KEY UPDATE token = GREATEST(token, %s)",
+    ("queue_id", "token", "token"),
+)
+REMOVE_PERMITS: Final = Statement(f"DELETE {_PERMITS}", ("queue_id", "keys"))
 
 RECEIPTS: Final = Statement(
     f"""
@@ -156,6 +182,7 @@ REMOVE_RECEIPTS: Final = compile_statement(
 INSTANCES: Final = compile_statement(
     select(
         _I.instance_id,
+        _I.queue_id,
         (_I.session_until < text("UTC_TIMESTAMP(6) - INTERVAL 1 DAY"))
         & ~exists(
             select(literal_column("1")).where(attempts.c.instance_id == _I.instance_id).correlate(worker_instances)

@@ -53,7 +53,7 @@ class Sweeper:
         self._swept_at = 0.0  # when the last pass with something to do began, on the loop's clock
         self.swept = Signal("swept")
         self.last_pass = 0.0
-        self.retention = Retention(platform.pool, platform.limits.transaction_s)
+        self.retention = Retention(platform.pool, platform.limits.transaction_s, platform.tally.removed)
 
     async def run(self) -> None:
         """Sweep until cancelled. After a database error, continue with the next pass. Safe to cancel."""

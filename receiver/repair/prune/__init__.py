@@ -1,6 +1,10 @@
-"""Remove what is too old. Nothing here runs by itself; a person starts it with a command.
+"""Remove what is too old. A person starts that with `receiver prune`, or a worker does it by its retention.
 
-prune                       remove the results of old events, or the rows of old tasks
+prune                       the command: remove the results of old events, or the rows of old tasks
+retention                   the worker's passes, which begin with Orbit
+sweep, retention_sql        one such pass over the receiver's tables
+needs                       the privileges, permissions and indexes for it
+tasks                       the transaction that removes a task's rows, for the command and the worker
 removal                     no I/O: which of these rows can go together
 horizon                     ask Orbit what it can still deliver
 """

@@ -1,4 +1,4 @@
-"""Ask Orbit which events it can still deliver. Before `receiver prune` removes anything, it must know this."""
+"""Ask Orbit which events it can still deliver. Whatever removes stored events must know this."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from receiver.repair import RepairRefused
 from receiver.restore.deliveries import deliveries_in
 
 if TYPE_CHECKING:
+    from orbit.protocol.http.removal import RemovalStatus
     from orbit.sdk import DeliveryRecord, OrbitClient
 
 MARGIN: Final = timedelta(hours=1)
@@ -54,6 +55,16 @@ async def read_horizon(client: OrbitClient) -> Horizon:
         pending += first_pending.deliveries
         given.update(one.event_id for one in (*leased, *expired))
     return Horizon(pending=_earliest(pending), given=frozenset(given), oldest=_earliest(oldest))
+
+
+def settled_until(status: RemovalStatus) -> datetime:
+    """Return the time up to which Orbit has removed events and will deliver none, unless its database goes back.
+
+    A receiver refuses a delivery of such an age as a duplicate. So the time stays behind a result that waits for a
+    repair, however many later tasks are removed, and behind transactions that Orbit has yet to commit.
+    """
+    deliverable = parse_time(status.open_since or status.now, "open_since") - MARGIN
+    return min(deliverable, parse_time(status.removed_until or status.now, "removed_until"))
 
 
 def _earliest(deliveries: list[DeliveryRecord]) -> datetime | None:

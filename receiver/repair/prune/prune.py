@@ -15,20 +15,16 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
-from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_any_time
-from receiver.inbox import event_sql, state, view_sql
+from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows, again
 from receiver.inbox.body import Body, body_of, without_result
 from receiver.inbox.queries import SIZES
-from receiver.quarantine import rows as quarantine
 from receiver.repair import RepairRefused
-from receiver.repair.prune.removal import OldEvent, OldView, removable
+from receiver.repair.prune.removal import batches
+from receiver.repair.prune.tasks import delete, lock_removable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -39,9 +35,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Asked, Transaction
 
 PAGE: Final = 1000
-BATCH: Final = 100
-BATCH_BYTES: Final = 1024 * 1024
-"""A transaction prunes at most BATCH events and BATCH_BYTES of text. A larger event gets a transaction of its own."""
 
 _TIMES: Final = LaneTimes(statement_s=60.0)
 _TRIES: Final = 10
@@ -60,14 +53,6 @@ class Pruned(NamedTuple):
     def plus(self, other: Pruned) -> Pruned:
         """Return the sum."""
         return Pruned(*(one + another for one, another in zip(self, other, strict=True)))
-
-
-class _TaskOf(msgspec.Struct):
-    task_id: str
-    occurred_at: str
-
-
-_task_of: Final = msgspec.json.Decoder(_TaskOf)
 
 
 class Pruner:
@@ -139,10 +124,6 @@ class Pruner:
 
         A task's last event can only go after its others, so passes repeat until one removes nothing. With `dry_run`,
         only the first pass is counted.
-
-        A task stays while a refused event of it waits for a person, who must compare that event with the stored ones.
-        If a refused event was stored later, its row in the quarantine is removed with the task. Otherwise, the event
-        would seem to wait again, and could be stored twice.
         """
         pruned = Pruned()
         self._quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
@@ -157,37 +138,13 @@ class Pruner:
                 return pruned
 
     async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> Pruned:
-        refused = await tx.fetch(quarantine.OPEN_IDS, self._scope) if self._quarantine else []
-        contested = {one for row in refused for one in row[2:]}
-        events = []
-        times: dict[str, datetime] = {}
-        for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**self._scope, "event_ids": event_ids}):
-            try:
-                said = _task_of.decode(text)
-                event = OldEvent(event_id, said.task_id, bool(applied))
-                times[event_id], _ = parse_any_time(said.occurred_at, "occurred_at")
-            except (msgspec.MsgspecError, InvalidValue):
-                continue  # no receiver has written this
-            if contested.isdisjoint({event.event_id, event.task_id}):
-                events.append(event)
-        if not events:
-            return Pruned()
-        task_ids = sorted({event.task_id for event in events})
-        rows = await tx.fetch(view_sql.LOCK_OLD, {**self._scope, "before": before, "task_ids": task_ids})
-        removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
+        removal, newest, _ = await lock_removable(tx, self._scope, event_ids, before, has_quarantine=self._quarantine)
         if not dry_run:
-            if removal.events and self._has_state:
+            if newest is not None and self._has_state:
                 # The time of the prune commits first, so a replay never takes the removed events for lost ones.
-                note = partial(state.note_pruned, scope=self._scope, until=max(times[one] for one in removal.events))
+                note = partial(state.note_pruned, scope=self._scope, until=newest)
                 await self._state.run(note, budget_s=_TIMES.statement_s)
-            for task_id, count in removal.counts.items():
-                await tx.execute(view_sql.SET_COUNT, {**self._scope, "task_id": task_id, "applied_events": count})
-            if removal.events:
-                await tx.execute(event_sql.REMOVE, {**self._scope, "event_ids": removal.events})
-                if self._quarantine:
-                    await tx.execute(quarantine.FORGET, {**self._scope, "ids": removal.events})
-            if removal.views:
-                await tx.execute(view_sql.REMOVE, {**self._scope, "task_ids": removal.views})
+            await delete(tx, self._scope, removal, has_quarantine=self._quarantine)
         return Pruned(len(removal.events), 0, len(removal.views))
 
     async def _batches(self, before: datetime, without: Collection[str], *, every: bool) -> AsyncIterator[list[str]]:
@@ -196,17 +153,7 @@ class Pruner:
         With `every`, also of those without a result.
         """
         async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
-            batch: list[str] = []
-            size_bytes = 0
-            for event_id, length in rows:
-                if length is None or event_id in without:
-                    continue
-                if batch and (len(batch) == BATCH or size_bytes + length > BATCH_BYTES):
-                    yield batch
-                    batch, size_bytes = [], 0
-                batch.append(event_id)
-                size_bytes += length
-            if batch:
+            for batch in batches((one, size) for one, size in rows if size is not None and one not in without):
                 yield batch
             self._progress(len(rows))
 

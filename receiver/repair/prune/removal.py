@@ -7,10 +7,28 @@ with the view.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
+    from datetime import datetime
+
+BATCH: Final = 100
+BATCH_BYTES: Final = 1024 * 1024
+"""A transaction prunes at most BATCH events and BATCH_BYTES of text. A larger event gets a transaction of its own."""
+
+
+class Cutoffs(NamedTuple):
+    """Retention removes what has not changed since these times, by the clock of the receiver's database."""
+
+    finished: datetime
+    failed: datetime
+
+    def is_due(self, state: str, updated_at: datetime) -> bool:
+        """Return whether the task of such a view can go. One that waits for a review never does."""
+        if state == "NEEDS_REVIEW":
+            return False
+        return updated_at < (self.failed if state == "FAILED" else self.finished)
 
 
 class OldEvent(NamedTuple):
@@ -35,6 +53,20 @@ class Removal(NamedTuple):
     events: list[str]
     views: list[str]
     counts: dict[str, int]
+
+
+def batches(sizes: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+    """Divide the ids of events, each given with its size, into the lists for one transaction each."""
+    batch: list[str] = []
+    size_bytes = 0
+    for event_id, length in sizes:
+        if batch and (len(batch) == BATCH or size_bytes + length > BATCH_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(event_id)
+        size_bytes += length
+    if batch:
+        yield batch
 
 
 def removable(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:

@@ -76,11 +76,15 @@ async def _views(client: OrbitClient, subscription_id: str, reader: Reader, scop
                     faults.append(Fault(Problem.VIEW_DIFFERS, detail, view.task_id, event.event_id, key=event.key))
         if unknown:
             about = await reader.about(scope, unknown)
-            # Asked afterwards, because retention goes on meanwhile. Times in this format sort as text.
+            # Asked afterwards, because retention goes on meanwhile. Without their Z, these times sort as text.
             removed_until = (await client.list_replay(subscription_id, task_id=views[0].task_id)).removed_until or ""
+            unread = {view.task_id for event_id, view in unknown.items() if event_id not in about}
+            pruned = unread - (await reader.views_of(scope, unread)).keys()  # since the page was read
             for event_id, view in unknown.items():
+                if view.task_id in pruned:
+                    continue
                 key, occurred_at = about.get(event_id, (None, None))
-                if occurred_at is None or occurred_at > removed_until:
+                if occurred_at is None or occurred_at.rstrip("Z") > removed_until.rstrip("Z"):
                     detail = "Orbit does not have the event of this view; its database may have gone back"
                     faults.append(Fault(Problem.VIEW_AHEAD, detail, view.task_id, event_id, key=key))
         yield faults

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
-from receiver.repair.prune import prune
+from receiver.repair.prune import prune, removal
 from receiver.settings import load_dsn
 from receiver.setup import migrate
 from receiver.setup.migrate import STEPS, Step
@@ -82,7 +82,7 @@ def main(what: str) -> Any:
         setattr(module, "Lane", _Holding)  # noqa: B010 - it is not exported
     if what == "migrate":
         return asyncio.run(migrate.migrate(load_dsn(os.environ), steps=MORE))
-    setattr(prune, "BATCH", 2)  # noqa: B010 - it is final
+    setattr(removal, "BATCH", 2)  # noqa: B010 - it is final
     return asyncio.run(_prune(timedelta(0)))
 
 

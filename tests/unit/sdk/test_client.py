@@ -12,6 +12,7 @@ import pytest
 from msgspec import Raw
 
 from orbit.protocol.http.changes import BindSubscription
+from orbit.protocol.http.removal import RemoveTasks
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     EventType,
@@ -269,6 +270,24 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         {"event_ids": [ID]},
         None,
         {"added": 1},
+    ),
+    "get_removal": (
+        lambda client: client.get_removal(QUEUE),
+        "GET",
+        f"/v1/queues/{QUEUE}/removal",
+        None,
+        None,
+        {"now": "2026-01-02T00:00:00Z"},
+    ),
+    "remove_tasks": (
+        lambda client: client.remove_tasks(
+            QUEUE, RemoveTasks(finished_before="2026-01-02T00:00:00Z", failed_before="2026-01-01T00:00:00Z")
+        ),
+        "POST",
+        f"/v1/queues/{QUEUE}/removal",
+        {"finished_before": "2026-01-02T00:00:00Z", "failed_before": "2026-01-01T00:00:00Z", "keep_keys": []},
+        None,
+        {"removed": 1},
     ),
     "list_removed": (
         lambda client: client.list_removed(ID),

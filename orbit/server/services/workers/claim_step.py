@@ -216,7 +216,11 @@ async def _permitted(tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) ->
             continue
         key = {"queue_id": queue_id, "concurrency_key": row["concurrency_key"]}
         await tx.execute(attempt_sql.TAKE_PERMIT, key | {"attempt_id": attempt_id})
-        ((holder, token),) = await tx.fetch(attempt_sql.PERMIT, key)
+        ((holder, token, floor),) = await tx.fetch(attempt_sql.PERMIT, key)
         if holder == attempt_id:
+            if token == 1 and floor:  # retention may have removed an earlier permit of this key, and tokens must grow
+                token = floor + 1
+                names = {"the_queue_id": queue_id, "the_key": row["concurrency_key"]}
+                await tx.execute(attempt_sql.SET_TOKEN, names | {"token": token})
             permits[row["task_id"]] = Permit(attempt_id, token)
     return [(row, permits[row["task_id"]]) for row in rows if row["task_id"] in permits]

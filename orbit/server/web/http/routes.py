@@ -11,6 +11,7 @@ from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.permissions import Permission, Permissions
+from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -29,7 +30,7 @@ from orbit.protocol.http.tasks import (
     SubscriptionPage,
 )
 from orbit.server.decide.subscription import DEFAULTS
-from orbit.server.services import queues
+from orbit.server.services import queues, removal
 from orbit.server.services.events import acknowledged, administration, failures, subscriptions
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
@@ -109,6 +110,25 @@ ENDPOINTS: Final = (
         handler=lambda call: queues.set_limits(call.platform, call.caller, call.id, call.request),
         request=QueueLimits,
         response=Queue,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/queues/{queue_id}/removal",
+        name="getRemoval",
+        summary="Show Orbit's time, and how far the queue's old tasks are removed.",
+        permission=Permission.QUEUES_MANAGE,
+        handler=lambda call: removal.status(call.platform, call.caller, call.id),
+        response=RemovalStatus,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/queues/{queue_id}/removal",
+        name="removeTasks",
+        summary="Remove one page of the queue's old tasks for good.",
+        permission=Permission.QUEUES_MANAGE,
+        handler=lambda call: removal.remove(call.platform, call.caller, call.id, call.request),
+        request=RemoveTasks,
+        response=TasksRemoved,
     ),
     Endpoint(
         method="POST",

@@ -53,6 +53,7 @@ async def examined(shop, statement, **given):
 async def test_a_page_from_the_middle_reads_only_itself(node, times):
     shop = await Shop.open(*node)
     given = {"queue_id": shop.caller.queue_id, "application_id": shop.caller.application_id, "days": 1}
+    given |= {"before": datetime.fromisoformat("2021-01-01")}
     given |= {"state": "FAILED", "states": ["FAILED", "SUCCEEDED"], "count": 10, "page": 10}
     given |= {"at": AT, "time": AT, "task_id": MIDDLE}
     for more in (600, 2000):

@@ -100,6 +100,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "pauseQueue": Asked(),
     "resumeQueue": Asked(),
     "limitQueue": Asked(body=lambda _: {"concurrency_limit": 7}),
+    "getRemoval": Asked(),
+    "removeTasks": Asked(body=lambda _: dict.fromkeys(("finished_before", "failed_before"), "2020-01-01T00:00:00Z")),
     "createSubscription": Asked(body=lambda ids: {"queue_id": ids.queue_id, "event_types": ["task.failed"]}),
     "listSubscriptions": Asked(),
     "getSubscription": Asked(),

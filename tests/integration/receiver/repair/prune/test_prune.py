@@ -18,6 +18,7 @@ from receiver.quarantine.retry import retry
 from receiver.quarantine.rows import Quarantine
 from receiver.repair import RepairRefused
 from receiver.repair.prune import prune as module
+from receiver.repair.prune import removal
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.verify.examine import examine
 from receiver.repair.verify.reading import Reader
@@ -190,7 +191,7 @@ async def test_pruning_while_events_arrive_again_and_again(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each event arrives twice, in any order, while results are removed in small batches. Each is applied once."""
-    monkeypatch.setattr(module, "BATCH", 5)
+    monkeypatch.setattr(removal, "BATCH", 5)
     tasks, versions = 40, 3
     events = [
         an_event(versions * task + version, task_id=an_id(task, kind="c"), version=version + 1, result="x" * 99)
@@ -236,7 +237,7 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
 async def test_a_check_finds_nothing_while_whole_tasks_go(
     receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "BATCH", 3)
+    monkeypatch.setattr(removal, "BATCH", 3)
     store = receiver.store()
     for number in range(90):
         await store.apply(an_event(number, task_id=an_id(number // 3, kind="c"), version=number % 3 + 1))

@@ -52,6 +52,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("POST", "/v1/queues/{queue_id}/pause"),
         ("POST", "/v1/queues/{queue_id}/resume"),
         ("PUT", "/v1/queues/{queue_id}/limits"),
+        *((method, "/v1/queues/{queue_id}/removal") for method in ("GET", "POST")),
         ("POST", "/v1/subscriptions/{subscription_id}/bind"),
         ("POST", "/v1/subscriptions/{subscription_id}/rebind"),
         ("POST", "/v1/subscriptions/{subscription_id}/acknowledged"),

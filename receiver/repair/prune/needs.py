@@ -1,0 +1,93 @@
+"""What retention needs from the database and from Orbit. `receiver work` and `receiver doctor` check it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
+from orbit.mysql.statement import Statement
+from orbit.mysql.transaction import Transaction
+from orbit.protocol.http.permissions import Permission, with_option
+from orbit.runtime.settings import SettingsError
+from receiver.inbox import event_sql, state
+from receiver.inbox.access import Rows
+from receiver.inbox.retention import RETENTION_VARIABLE
+from receiver.inbox.schema import TASK_OF_EVENT
+from receiver.setup.binding import unless_older
+
+if TYPE_CHECKING:
+    from orbit.mysql.lane import Lane
+    from orbit.sdk import OrbitClient
+
+_TABLES: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine", "receiver_outbox")
+_INDEXES: Final = {
+    "by_time": event_sql.INDEX,
+    "by_task": f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))",
+}
+_PERMISSIONS: Final = (Permission.QUEUES_MANAGE, Permission.TASKS_READ)
+_ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
+
+
+class Lack(NamedTuple):
+    """Something that is missing, and what to do about it."""
+
+    what: str
+    todo: str
+
+
+_OLD_NODE: Final = Lack("Orbit's node is too old to remove tasks for a receiver", "upgrade all nodes")
+
+
+async def lacks(client: OrbitClient, lane: Lane) -> list[Lack]:
+    """Return all that is missing. Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel."""
+    return [*await _of_orbit(client), *await _of_database(lane)]
+
+
+async def require_needs(client: OrbitClient, lane: Lane) -> None:
+    """Raise SettingsError if anything is missing, and otherwise the errors of `lacks`. Safe to cancel."""
+    if found := await lacks(client, lane):
+        problems = ". ".join(f"{one.what}; {one.todo}" for one in found)
+        raise SettingsError(RETENTION_VARIABLE, f"cannot be applied: {problems}. To keep all tasks, set it to off")
+
+
+async def _of_orbit(client: OrbitClient) -> list[Lack]:
+    if (granted := await unless_older(client.get_permissions())) is None:
+        return [_OLD_NODE]
+    if lacking := [with_option(one) for one in _PERMISSIONS if one not in granted.permissions]:
+        todo = "make a new one with `orbit-admin credentials create`, and add these options"
+        return [Lack(f"the credential lacks {', '.join(lacking)}", todo)]
+    return [_OLD_NODE] if await unless_older(client.get_removal(client.credentials.queue_id)) is None else []
+
+
+async def _of_database(lane: Lane) -> list[Lack]:
+    found = []
+    fetch = Rows(lane, {}, state.CALL_S).fetch
+    errors = {table: await _error_of_delete(lane, table) for table in _TABLES}
+    if missing := [table for table, errno in errors.items() if errno == NO_SUCH_TABLE]:
+        found.append(Lack(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
+    if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
+        ((database, account),) = await fetch(_ACCOUNT)
+        database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
+        todo = f"as an administrator, run: GRANT DELETE ON {database}.* TO {user}@{host}"
+        found.append(Lack(f"the account lacks DELETE on {', '.join(denied)}", todo))
+    if obstacle := await state.usable(lane):
+        found.append(Lack(obstacle, "run `receiver migrate`, and let the account use the table"))
+    indexes = dict(await fetch(event_sql.INDEXES))
+    return found + [
+        Lack(f"receiver_inbox lacks the index {name}", f"as an administrator, run: {create}")
+        for name, create in _INDEXES.items()
+        if name not in indexes
+    ]
+
+
+async def _error_of_delete(lane: Lane, table: str) -> int | None:
+    """Try to delete no row. Unlike a list of grants, this also covers roles and wildcards."""
+    nothing = Statement(f"DELETE FROM {table} WHERE FALSE")  # noqa: S608 - a constant
+    try:
+        await lane.run(partial(Transaction.execute, statement=nothing), budget_s=state.CALL_S)
+    except NotCommitted as error:
+        if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
+            raise
+        return error.errno
+    return None

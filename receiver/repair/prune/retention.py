@@ -1,0 +1,135 @@
+"""Remove old tasks from Orbit and from the receiver's tables, again and again, while a worker runs.
+
+Orbit goes first, and the receiver's rows follow once Orbit no longer has the task. Until then, they are needed to
+recognise a delivery or a replay as a duplicate. Each step is a small transaction that can be repeated, so any number of
+workers can do this at once, and the next pass finishes an interrupted one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from orbit.mysql.errors import DatabaseError
+from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
+from orbit.protocol.json.values import format_time, parse_time
+from orbit.runtime.logs import get_logger
+from orbit.sdk import OrbitError
+from receiver.inbox import event_sql, state
+from receiver.inbox.access import Rows
+from receiver.repair import RepairRefused
+from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune.removal import Cutoffs
+from receiver.repair.prune.sweep import Sweep, paced
+from receiver.restore.loss import LossCheck
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+    from typing import Never
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient
+    from receiver.inbox.retention import Retention
+    from receiver.settings import ConsumeSettings
+
+EVERY: Final = timedelta(minutes=5)
+"""The time between passes, unless the retention itself is shorter."""
+FIRST_WITHIN_S: Final = 5.0
+"""The first pass comes soon, so that frequent restarts do not prevent it."""
+UNANSWERED_EVERY_S: Final = 3600.0
+"""Rows of the outbox without a result are looked at less often, because Orbit must be asked for each of their tasks."""
+
+_log: Final = get_logger(__name__)
+
+
+class Remover:
+    """Applies a retention. `check_fence` raises while a backup is being loaded."""
+
+    def __init__(
+        self,
+        client: OrbitClient,
+        lanes: LanePool,
+        settings: ConsumeSettings,
+        check_fence: Callable[[Transaction], Awaitable[None]],
+        earlier_names: Sequence[str] = (),
+    ) -> None:
+        self._client = client
+        self._lanes = lanes
+        self._settings = settings
+        self._check_fence = check_fence
+        self._names = (settings.consumer_name, *earlier_names)
+        self._queue_id = settings.credentials.queue_id
+        self._rows = Rows(lanes, settings.scope, state.CALL_S)
+        self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        self._unanswered_at = 0.0
+
+    async def run(self, retention: Retention) -> Never:
+        """Make passes until this is cancelled."""
+        every_s = min(EVERY, retention.finished).total_seconds()
+        await asyncio.sleep(min(every_s, FIRST_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
+        last_reason = None
+        while True:
+            reason = None
+            try:
+                await self.run_once(retention)
+            except (DatabaseError, OrbitError, RepairRefused) as error:
+                reason = str(error)
+            except Exception as error:  # noqa: BLE001 - tasks and deliveries must go on; its text could have data
+                reason = f"unexpected {type(error).__name__}"
+            if reason is not None and last_reason is None:
+                _log.warning("old tasks not removed", reason=reason)
+            last_reason = reason
+            await asyncio.sleep(every_s * random.uniform(0.75, 1))  # noqa: S311
+
+    async def run_once(self, retention: Retention) -> None:
+        """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
+        # Orbit's time is read first, so the checks below cover every task that had ended by then.
+        orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
+        if await self._check.missing():
+            raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
+        ((now,),) = await self._rows.fetch(event_sql.NOW)
+        cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
+        request = RemoveTasks(
+            finished_before=format_time(orbit_now - retention.finished),
+            failed_before=format_time(orbit_now - retention.failed),
+            keep_keys=await self._keys_in_doubt(cutoffs),
+        )
+        in_orbit = await self._remove_in_orbit(request)
+        sweep = Sweep(self._client, self._lanes, self._settings, cutoffs, self._check_fence)
+        for name in self._names:
+            await sweep.inbox(name)
+            await sweep.quarantine(name)
+        await sweep.given_up_in_outbox()
+        if time.monotonic() >= self._unanswered_at:
+            await sweep.unanswered_in_outbox()
+            self._unanswered_at = time.monotonic() + UNANSWERED_EVERY_S
+        if in_orbit or sweep.views:
+            _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.views)
+
+    async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
+        """Return the keys of old rows that wait in the outbox.
+
+        A relay may have submitted such a row, and died before it could record that. The row is then submitted again,
+        and its task would run twice if Orbit had forgotten the key.
+        """
+        rows = await self._rows.fetch(sql.WAITING_KEYS, before=cutoffs.finished, most=KEEP_MAX + 1)
+        if len(rows) > KEEP_MAX:
+            raise RepairRefused(f"more than {KEEP_MAX} tasks have waited in the outbox for longer than the retention")
+        return tuple(key.decode() for (key,) in rows if key.isascii())  # Orbit accepts no other key
+
+    async def _remove_in_orbit(self, request: RemoveTasks) -> int:
+        count = 0
+        while True:
+            await self._lanes.read(self._check_fence, budget_s=state.CALL_S)
+            answer = await paced(self._client.remove_tasks(self._queue_id, request))
+            count += answer.removed
+            if answer.next is UNSET:
+                return count
+            request = replace(request, after=answer.next)

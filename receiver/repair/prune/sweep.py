@@ -1,0 +1,201 @@
+"""One pass of retention over the receiver's tables. It removes the rows of old tasks that Orbit no longer has."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from datetime import datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from msgspec import UNSET
+
+from orbit.mysql.transaction import Transaction
+from orbit.protocol.json.values import format_time, parse_time
+from receiver.inbox import state
+from receiver.inbox.access import Rows
+from receiver.outbox.outcome import State
+from receiver.outbox.request import NO_QUEUE
+from receiver.outbox.rows import Outbox
+from receiver.quarantine.rows import Quarantine
+from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune import tasks
+from receiver.repair.prune.horizon import settled_until
+from receiver.repair.prune.removal import BATCH, batches
+from receiver.restore.deliveries import events_in_orbit
+from receiver.restore.gone import Gone
+from receiver.restore.lost_tasks import removed_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter
+    from orbit.sdk import OrbitClient
+    from receiver.quarantine.rows import Entry
+    from receiver.repair.prune.removal import Cutoffs
+    from receiver.settings import ConsumeSettings
+
+PAGE: Final = 500
+OVERLAP: Final = timedelta(minutes=1)
+"""A row gets its time before its COMMIT, so the next pass begins this much before the end of the last."""
+
+_POSITION: Final = "retention_position"
+_LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
+
+T = TypeVar("T")
+
+
+class _Stored(NamedTuple):
+    accepted_at: datetime
+    event_id: str
+    task_id: bytes
+    size: int
+
+
+async def paced(step: Awaitable[T]) -> T:
+    """Await a step, and then pause for as long as it took, so that tasks have at least half of the database's time."""
+    begun = time.monotonic()
+    done = await step
+    await asyncio.sleep(time.monotonic() - begun)
+    return done
+
+
+class Sweep:
+    """The methods raise OrbitError and DatabaseError, and are safe to cancel and to repeat. `views` counts tasks."""
+
+    def __init__(
+        self,
+        client: OrbitClient,
+        lanes: LanePool,
+        settings: ConsumeSettings,
+        cutoffs: Cutoffs,
+        check_fence: Callable[[Transaction], Awaitable[None]],
+    ) -> None:
+        self._client = client
+        self._lanes = lanes
+        self._scope = settings.scope
+        self._queue_id = settings.credentials.queue_id
+        self._in_orbit = partial(events_in_orbit, client, settings.subscription_id)
+        self._cutoffs = cutoffs
+        self._check_fence = check_fence
+        self._gone = Gone(client, lanes, settings.scope, settings.subscription_id)
+        self._losses_noted = False
+        self._outbox = Outbox(lanes, self._queue_id)
+        self.views = 0
+
+    async def inbox(self, name: str) -> None:
+        """Remove the events, views and outbox rows of old tasks that are stored under this name of the receiver.
+
+        Before the cutoff of failed tasks, little stays, so each pass reads all of that. After it, all failed tasks
+        stay, so the pass continues at a stored position.
+        """
+        scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
+        await self._events_between(scope, _LONG_AGO, cutoffs.failed)
+        if cutoffs.failed == cutoffs.finished:
+            return
+        stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION), budget_s=state.CALL_S)
+        position = parse_time(stored, _POSITION).replace(tzinfo=None) if stored else _LONG_AGO
+        held = await self._events_between(scope, max(position, cutoffs.failed), cutoffs.finished)
+        reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
+        await self._commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
+
+    async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
+        """Remove what was stored in this period. Return the time of the first event that only waits for Orbit."""
+        rows = Rows(self._lanes, scope, state.CALL_S)
+        held: datetime | None = None
+        at, after = since, ""
+        while found := await rows.fetch(sql.OLD_EVENTS, at=at, after=after, before=before, most=PAGE):
+            page = [_Stored(*row) for row in found]
+            at, after = page[-1].accepted_at, page[-1].event_id
+            waiting = await paced(self._remove_among(rows, page))
+            if waiting and held is None:
+                held = waiting[0].accepted_at
+            # Orbit keeps everything, as for a paused subscription, so asking for the later events would be in vain.
+            if len(waiting) == PAGE and at > await self._removed_until():
+                break
+        return held
+
+    async def _remove_among(self, rows: Rows, page: Sequence[_Stored]) -> list[_Stored]:
+        """Remove the tasks of these events that are due. Return the due events that Orbit still has."""
+        task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
+        views = await rows.fetch(sql.VIEWS, task_ids=sorted(set(task_ids.values())))
+        staying = {task_id for task_id, ended_as, at, _ in views if not self._cutoffs.is_due(ended_as, at)}
+        due = [one for one in page if task_ids[one.event_id] not in staying]
+        kept = await self._in_orbit([one.event_id for one in due])
+        # A task that needed a review has an earlier event, which an earlier pass had to leave.
+        several = {task_id for task_id, _, _, events in views if events > 1}
+        for event_ids in batches((one.event_id, one.size) for one in due if one.event_id not in kept):
+            for task_id in several.intersection(task_ids[one] for one in event_ids):
+                event_ids += [one for (one,) in await rows.fetch(sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
+            self.views += await self._change(partial(self._remove_tasks, rows.scope, sorted(set(event_ids))))
+        return [one for one in due if one.event_id in kept]
+
+    async def _remove_tasks(self, scope: Mapping[str, str], event_ids: list[str], tx: Transaction) -> int:
+        removal, _, keys = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
+        await tasks.delete(tx, scope, removal, has_quarantine=True)
+        # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
+        await self._remove_submitted(keys, removal.views, tx)
+        return len(removal.views)
+
+    async def quarantine(self, name: str) -> None:
+        """Remove discarded events with their outbox rows. They count as failed, whatever state they have in Orbit."""
+        scope = {**self._scope, "consumer_name": name}
+        async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH):
+            kept = await self._in_orbit([one.event_id for one in page if one.event_id])
+            if entries := [one for one in page if one.event_id not in kept]:
+                await paced(self._change(partial(self._remove_discarded, scope, entries)))
+
+    async def _remove_discarded(self, scope: Mapping[str, str], entries: Sequence[Entry], tx: Transaction) -> None:
+        await tx.execute(sql.REMOVE_DISCARDED, {**scope, "ids": [one.delivery_id for one in entries]})
+        keys, task_ids = [one.key for one in entries if one.key], [one.task_id for one in entries if one.task_id]
+        await self._remove_submitted(keys, task_ids, tx)
+
+    async def given_up_in_outbox(self) -> None:
+        """Remove the outbox rows that a person has discarded. They count as failed."""
+        before = self._cutoffs.failed
+        async for page in self._outbox.pages(State.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
+            keys = [one.key for one in page]
+            values: dict[str, Parameter] = {"queue_id": self._queue_id, "before": before, "keys": keys}
+            remove = partial(Transaction.execute, statement=sql.REMOVE_GIVEN_UP, parameters=values)
+            await paced(self._commit(remove))
+
+    async def unanswered_in_outbox(self) -> None:
+        """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit."""
+        async for page in self._outbox.unanswered(before=self._cutoffs.failed):
+            if entries := await removed_tasks(self._client, page, self._gone.removed_until):
+                keys, task_ids = [one.key for one in entries], [one.task_id or "" for one in entries]
+                await paced(self._change(partial(self._remove_submitted, keys, task_ids)))
+
+    async def _remove_submitted(self, keys: list[str], task_ids: list[str], tx: Transaction) -> None:
+        if keys and task_ids:
+            await tx.execute(sql.REMOVE_SUBMITTED, {"queue_id": self._queue_id, "keys": keys, "task_ids": task_ids})
+
+    async def _removed_until(self) -> datetime:
+        until = await self._gone.removed_until()
+        return parse_time(until, "removed_until").replace(tzinfo=None) if until else _LONG_AGO
+
+    async def _change(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run `remove` in a transaction that also notes how far retention has come, so that no check reports a loss."""
+        if not self._losses_noted:  # afterwards, lost events could not be told from removed ones
+            await self._gone.note()
+            self._losses_noted = True
+        # Only now, after Orbit was asked for the events, because other workers have it remove more meanwhile.
+        status = await self._client.get_removal(self._queue_id)
+
+        async def work(tx: Transaction) -> T:
+            done = await remove(tx)
+            if status.removed_until is not UNSET:
+                await state.note_removed(tx, self._scope, parse_time(status.removed_until, "removed_until"))
+                await state.note_pruned(tx, self._scope, settled_until(status))
+            return done
+
+        return await self._commit(work)
+
+    async def _commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        async def fenced(tx: Transaction) -> T:
+            done = await work(tx)
+            await self._check_fence(tx)
+            return done
+
+        return await self._lanes.run_again(fenced, budget_s=state.CALL_S)

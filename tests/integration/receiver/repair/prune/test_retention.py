@@ -1,0 +1,265 @@
+"""Retention with a separate Orbit: what goes, what stays, and that no check takes it for a loss."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import pytest
+from msgspec import Raw
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
+from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
+from receiver.inbox.retention import Retention
+from receiver.repair import RepairRefused
+from receiver.repair.prune import horizon, sweep
+from receiver.repair.prune.needs import lacks
+from receiver.repair.prune.retention import Remover
+from receiver.restore.fence import Fence
+from receiver.restore.loss import LossCheck
+from receiver.settings import load_consume
+from receiver.setup.subscribe import located
+from tests.support.database import admin
+from tests.support.platform.nodes import fresh_credentials
+from tests.support.processes.waiting import eventually
+from tests.support.receiver import jobs
+from tests.support.receiver.commands import ran
+from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
+from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
+
+APP = "tests.support.receiver.jobs:app"
+NOTHING = Retention(finished=timedelta(0), failed=timedelta(0))
+ONLY_FAILED = Retention(finished=timedelta(0), failed=timedelta(days=1))
+
+
+class Site:
+    """A worker that removes nothing by itself, and passes of retention that the test makes."""
+
+    def __init__(self, variables, settings, client, lanes, shop, platform_dsn):  # noqa: F811
+        self.variables, self.settings, self.client, self.lanes = variables, settings, client, lanes
+        self.shop, self._platform_dsn = shop, platform_dsn
+
+    async def run(self, **ends):
+        """Run a task for each key, and wait until Orbit knows that all results are stored."""
+        await self.shop.commit(*(jobs.moody.statement([end], key=key) for key, end in ends.items()))
+        await eventually(self.keys, lambda keys: set(ends) <= keys["inbox"])
+        await self.acknowledged()
+
+    async def acknowledged(self, but=0):
+        query = "SELECT 1 FROM deliveries WHERE subscription_id = %s AND state <> 'ACKED'"
+        await eventually(lambda: self.in_orbit(query, self.settings.subscription_id), lambda rows: len(rows) == but)
+
+    async def in_orbit(self, query, *values):
+        return await admin.sql(self._platform_dsn, query, *values)
+
+    async def remove(self, retention):
+        await Remover(self.client, self.lanes, self.settings, Fence(self.settings).check).run_once(retention)
+
+    async def keys(self):
+        """The keys of the tasks that each place has."""
+        queue_id = self.settings.credentials.queue_id
+        queries = {
+            "inbox": "SELECT event->>'$.key' AS k FROM receiver_inbox",
+            "views": "SELECT event->>'$.key' AS k FROM receiver_task_views LEFT JOIN receiver_inbox"
+            " ON event_id = last_event_id",
+            "outbox": "SELECT operation_key AS k FROM receiver_outbox",
+        }
+        found = {name: {row["k"] for row in await self.shop.sql(query)} for name, query in queries.items()}
+        rows = await self.in_orbit("SELECT operation_key FROM tasks WHERE queue_id = %s", queue_id)
+        return found | {"orbit": {key for (key,) in rows}}
+
+    async def task_id(self, key):
+        return (await self.client.find_tasks(key)).tasks[0].task_id
+
+    async def assert_no_loss(self):
+        check = LossCheck(self.client, self.lanes, self.settings.scope, self.settings.subscription_id)
+        assert (await check.missing(), await check.gone.find()) == ([], [])
+
+
+def everywhere(*keys):
+    return {place: set(keys) for place in ("inbox", "views", "outbox", "orbit")}
+
+
+@pytest.fixture
+def variables(tmp_path, node, credentials, receiver, shop):  # noqa: F811
+    made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.admin)
+    return made | {"RECEIVER_HANDLER": APP}
+
+
+@asynccontextmanager
+async def working(variables):
+    async with ReceiverProcess("work", variables=variables) as process:
+        await process.logged(message("working"))
+        yield process
+
+
+@pytest.fixture
+async def site(variables, shop, platform_dsn):  # noqa: F811
+    async with working(variables):
+        settings = await located(load_consume(variables))
+        async with (
+            OrbitClient(settings.url, settings.credentials) as client,
+            LanePool(settings.dsn, 4, name="test") as lanes,
+        ):
+            yield Site(variables, settings, client, lanes, shop, platform_dsn)
+
+
+async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site, monkeypatch):
+    monkeypatch.setattr(sweep, "PAGE", 1)
+    await site.run(review="raise", failed="fail", a="ok", b="ok")
+
+    await site.remove(Retention(finished=timedelta(hours=1), failed=timedelta(days=1)))
+    assert await site.keys() == everywhere("review", "failed", "a", "b")
+    await asyncio.gather(site.remove(ONLY_FAILED), site.remove(ONLY_FAILED))
+    assert await site.keys() == everywhere("review", "failed")
+    await site.remove(NOTHING)
+    assert await site.keys() == everywhere("review")
+    await site.assert_no_loss()
+
+    await site.run(a="ok")
+    assert [key for key, _ in await site.shop.notes()].count("a") == 2, "the key was free again"
+
+
+@pytest.mark.long
+async def test_a_task_goes_with_the_event_of_its_review_once_that_is_resolved(site, monkeypatch):
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    await site.run(review="raise")
+    await site.remove(ONLY_FAILED)
+    resolution = ResolveTask(outcome=Resolution.SUCCEEDED, evidence=Raw(b'"checked"'))
+    await site.client.resolve_task("resolve", await site.task_id("review"), resolution)
+    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_inbox"), lambda rows: len(rows) == 2)
+    await site.acknowledged()
+
+    await site.remove(ONLY_FAILED)
+    assert await site.keys() == everywhere()
+
+
+@pytest.mark.long
+async def test_a_result_that_waited_for_a_repair_is_stored_although_later_tasks_are_gone(site, monkeypatch):
+    monkeypatch.setattr(horizon, "MARGIN", timedelta(milliseconds=1))
+    await site.shop.sql("ALTER TABLE notes ADD CONSTRAINT defect CHECK (task_key <> 'late')")
+    await site.run(early="ok")
+    await site.shop.commit(jobs.moody.statement(["ok"], key="late"))
+    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_quarantine"))
+    await site.shop.commit(jobs.moody.statement(["ok"], key="later"))
+    await eventually(site.keys, lambda keys: "later" in keys["inbox"])
+    await site.acknowledged(but=1)
+
+    await site.remove(NOTHING)
+    assert await site.keys() == everywhere() | {"outbox": {"late"}, "orbit": {"late"}}
+    await site.assert_no_loss()
+
+    await site.shop.sql("ALTER TABLE notes DROP CONSTRAINT defect")
+    await site.client.retry_failed(site.settings.subscription_id)
+    await site.acknowledged()
+    assert [key for key, _ in await site.shop.notes()] == ["early", "late", "later"]
+    await site.remove(NOTHING)
+    assert await site.keys() == everywhere()
+    assert not await site.shop.sql("SELECT 1 FROM receiver_quarantine")
+
+
+@pytest.mark.long
+async def test_rows_stay_while_orbit_keeps_their_task_for_another_subscription(site, monkeypatch):
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    (subscribed,) = await ran("init --subscribe", variables=site.variables | {"RECEIVER_NAME": "other"})
+    assert subscribed.code == 0
+    await site.run(a="ok")
+
+    await site.remove(ONLY_FAILED)
+    assert await site.keys() == everywhere("a")
+
+    await site.in_orbit(
+        "UPDATE deliveries JOIN subscriptions USING (subscription_id) SET state = 'DISCARDED'"
+        " WHERE queue_id = %s AND state = 'PENDING'",
+        site.settings.credentials.queue_id,
+    )
+    await site.remove(ONLY_FAILED)
+    assert await site.keys() == everywhere()
+
+
+@pytest.mark.long
+async def test_a_task_stays_while_its_row_may_be_submitted_again(site):
+    await site.run(doubt="ok", other="ok")
+    await site.shop.sql(  # as a relay leaves it that dies before it has recorded Orbit's answer
+        "UPDATE receiver_outbox SET state = 'waiting', task_id = NULL, due_at = due_at + INTERVAL 1 HOUR"
+        " WHERE operation_key = 'doubt'"
+    )
+    await site.remove(NOTHING)
+    assert await site.keys() == everywhere("doubt")
+
+
+@pytest.mark.long
+async def test_outbox_rows_without_a_result_go_when_nothing_can_come_of_them(site):
+    await site.run(done="ok")
+    await site.client.pause_subscription(site.settings.subscription_id)
+    await site.shop.commit(
+        jobs.moody.statement(["ok"], key="delayed", delay_s=3600), jobs.moody.statement(["ok"], key="unwanted")
+    )
+    discard = "UPDATE deliveries SET state = 'DISCARDED' WHERE subscription_id = %s AND state = 'PENDING'"
+    await site.acknowledged(but=1)
+    await site.in_orbit(discard, site.settings.subscription_id)
+    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"), lambda r: not r)
+    for state in ("refused", "discarded"):
+        await site.shop.sql(
+            "INSERT INTO receiver_outbox SELECT %s, queue_id, handler, request, request_bytes, request_sha256, trace,"
+            " %s, NULL, NULL, NULL, created_at, due_at FROM receiver_outbox WHERE operation_key = 'done'",
+            state,
+            state,
+        )
+
+    await site.remove(ONLY_FAILED)
+    assert (await site.keys())["outbox"] == {"delayed", "unwanted", "refused", "discarded"}
+    await site.remove(NOTHING)
+    assert (await site.keys())["outbox"] == {"delayed", "refused"}
+
+
+@pytest.mark.long
+async def test_nothing_is_removed_while_a_replay_can_bring_back_a_lost_result(site):
+    await site.run(lost="ok")
+    await site.shop.sql("DELETE FROM receiver_inbox")
+    with pytest.raises(RepairRefused):
+        await site.remove(NOTHING)
+    assert (await site.keys())["orbit"] == {"lost"}
+
+
+@pytest.mark.long
+async def test_events_that_are_removed_during_a_check_are_not_missing(site, monkeypatch):
+    await site.run(a="ok")
+    async with OrbitClient(site.settings.url, site.settings.credentials) as slow:
+        list_acknowledged = slow.list_acknowledged
+
+        async def overtaken(*arguments):
+            page = await list_acknowledged(*arguments)
+            await site.remove(NOTHING)
+            return page
+
+        monkeypatch.setattr(slow, "list_acknowledged", overtaken)
+        assert await LossCheck(slow, site.lanes, site.settings.scope, site.settings.subscription_id).missing() == []
+    assert await site.keys() == everywhere()
+
+
+@pytest.mark.long
+async def test_the_start_and_doctor_name_all_that_is_missing(tmp_path, node, platform_dsn, receiver, shop):  # noqa: F811
+    credentials = await fresh_credentials(platform_dsn, queue_access=False)
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+    variables |= {"RECEIVER_HANDLER": APP, "RECEIVER_RETENTION": "7d"}
+    await receiver.sql("DROP INDEX by_time ON receiver_inbox")
+
+    async with ReceiverProcess("work", variables=variables) as process:
+        assert (await process.ended())[0] != 0
+    (doctor,) = await ran("doctor", variables=variables)
+
+    assert doctor.code == 1
+    for said in (process.noise[-1], doctor.out):
+        assert [word for word in ("queues:manage", "GRANT DELETE", "CREATE INDEX by_time") if word not in said] == []
+
+
+async def test_an_older_node_is_named(variables, monkeypatch):
+    async def unknown_route(_queue_id):
+        raise HTTPError(status=404, code="NOT_FOUND")
+
+    settings = load_consume(variables)
+    async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name="test") as lane:
+        assert await lacks(client, lane) == []
+        monkeypatch.setattr(client, "get_removal", unknown_route)
+        assert ["too old" in one.what for one in await lacks(client, lane)] == [True]
