@@ -12,6 +12,12 @@ from msgspec import Struct
 MODULE: Final = "orbit.server.run.embedded"
 """The child's program. Its argument is the descriptor of a socket for these messages. It ends when that is closed."""
 
+RESTORED: Final = 3
+"""The exit code of a node whose database has gone back. What its parent remembers is void too."""
+
+FENCE_TABLE: Final = "0_orbit_fence"
+"""The first table that a dump brings back. So its name shows an embedded Orbit before any row can."""
+
 
 class _Request(Struct, frozen=True, kw_only=True, tag=True):
     dsn_variable: str

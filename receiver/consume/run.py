@@ -22,6 +22,7 @@ from orbit.sdk.usercode.functions import called
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
+from receiver.embedded.halt import halt
 from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
@@ -107,8 +108,9 @@ async def consume(
     During outages of the platform or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
-    admission = Admission(settings, (fence := Fence(settings)).check, fence.check_server)
-    hosts = Hosts(dsn.hosts, admit=admission.admit_connection)
+    fence = Fence(settings, halt if settings.embedded else None)
+    admission = Admission(settings, fence.check, fence.check_server)
+    hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,

@@ -2,6 +2,7 @@
 
 child     starts the server's program, which the receiver never imports, and reads its answer
 node      keeps a node running on a socket of this process
+halt      ends this process when the database goes back
 install   creates and upgrades the tables, and changes between an embedded and a separate Orbit
 access    finds out which Orbit a command uses, and gives it the address and the token
 """

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.settings import Environment
 from receiver.embedded.child import EmbeddedFailed
-from receiver.embedded.install import recorded_queue, refuse_url
+from receiver.embedded.install import has_tables, migrate, recorded_queue, refuse_url
 from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, URL_VARIABLE
 
 if TYPE_CHECKING:
@@ -32,6 +32,11 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     elif any(map(environment.optional, _OF_SEPARATE)) or environment.optional_secret(DSN_VARIABLE) is None:
         return False
     recorded = recorded_queue(variables) is not None
+    if not recorded and has_tables(variables):
+        # A dump may be about to bring the record back. That must not count as a wrong setting, because a supervisor
+        # does not restart a worker after one. The check fails until the dump is loaded.
+        migrate(variables, check=True)
+        recorded = recorded_queue(variables) is not None
     if asked_for and not recorded:
         raise EmbeddedFailed(
             "the database has no embedded Orbit; run Django's `migrate`. If that has nothing to do, and no backup is"

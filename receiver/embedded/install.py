@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from orbit.mysql.lane import Lane
-from orbit.protocol.embedded import Migrate
+from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.embedded.child import Child, EmbeddedFailed
@@ -30,6 +30,9 @@ _RECEIVES: Final = sql("SELECT 1 FROM receiver_state WHERE name = $name LIMIT 1"
 _UNANSWERED: Final = sql(
     "SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"
     " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
+)
+_HAS_TABLE: Final = sql(
+    "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = $name"
 )
 _FORGET_OTHERS: Final = sql("DELETE FROM receiver_state WHERE name = $name AND queue_id <> $queue_id")
 
@@ -56,6 +59,16 @@ def recorded_queue(variables: Mapping[str, str]) -> str | None:
     async def read() -> str | None:
         async with Lane(load_dsn(variables), name="receiver-mode") as lane:
             return await if_migrated(lane.read(mode.embedded_queue, budget_s=CALL_S))
+
+    return loop.run(read())
+
+
+def has_tables(variables: Mapping[str, str]) -> bool:
+    """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
+
+    async def read() -> bool:
+        async with Lane(load_dsn(variables), name="receiver-mode") as lane:
+            return bool(await lane.read(lambda tx: tx.fetch(_HAS_TABLE, {"name": FENCE_TABLE}), budget_s=CALL_S))
 
     return loop.run(read())
 

@@ -10,10 +10,11 @@ import socket
 import threading
 from typing import TYPE_CHECKING, Final
 
-from orbit.protocol.embedded import Serve
+from orbit.protocol.embedded import RESTORED, Serve
 from orbit.protocol.json.values import Secret
 from orbit.runtime.logs import get_logger
 from receiver.embedded.child import Child, EmbeddedFailed, GivenUp, close_in_forks
+from receiver.embedded.halt import halt
 from receiver.inbox.names import DSN_VARIABLE
 
 if TYPE_CHECKING:
@@ -26,7 +27,10 @@ _log: Final = get_logger(__name__)
 
 
 class Node:
-    """The methods block. A thread starts the node again whenever it ends, until `stop`."""
+    """The methods block. A thread starts the node again whenever it ends, until `stop`.
+
+    If the node has ended because its database went back, that thread ends this process instead.
+    """
 
     def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str) -> None:
         """Listen. Only with `background`, the node ends leases, fires schedules and removes tasks. Raises OSError."""
@@ -84,6 +88,8 @@ class Node:
             code = self._child.wait()
             if self._stopping.is_set():
                 return
+            if code == RESTORED:
+                halt()
             self._child.stop()
             _log.error("the embedded node has ended", exit_code=code, effect="it is started again")
             self._start_again()

@@ -2,7 +2,6 @@
 
 fence       notices a dump that is loaded under a running receiver
 memory      decides from the fence whether a restore has begun, and whether it is over
-halt        ends a process with an embedded Orbit, instead of pausing it
 loss        finds events that were acknowledged and are not stored
 gone        finds lost events that Orbit no longer has either
 lost_tasks  finds submitted tasks that Orbit has lost, because its own database went back

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Final
 from sqlalchemy import inspect
 
 from orbit.mysql.statement import Statement
+from orbit.protocol.embedded import FENCE_TABLE
 from orbit.protocol.json.values import new_id
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
 
-FIRST: Final = "0_orbit_fence"
+FIRST: Final = FENCE_TABLE
 LAST: Final = "zzz_orbit_fence"
 
 LOADING: Final = (

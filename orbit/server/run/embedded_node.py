@@ -6,24 +6,28 @@ import asyncio
 import logging
 import os
 import socket
+from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import uvloop
 
+from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
-from orbit.protocol.embedded import Done, Failed, Migrate
+from orbit.protocol.embedded import RESTORED, Done, Failed, Migrate
 from orbit.protocol.json.values import Secret
 from orbit.runtime.garbage import collect_less_often
-from orbit.runtime.process.lifetime import FAILURE
+from orbit.runtime.process.lifetime import FAILURE, exit_now
 from orbit.runtime.process.loop import run
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, check_schema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
+from orbit.server.run.fence import Fence, refuse_load, wait_for_load
 from orbit.server.run.lease import limits_for
 from orbit.server.run.serve import server
 from orbit.server.run.startup import UnfitServer, check_server
@@ -65,16 +69,25 @@ def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Futu
 
 def _migrate(dsn: DSN, *, check: bool) -> str:
     """Return the id of the queue."""
-    if not check:
+    if check:
+        run(_check_fence(dsn))
+    else:
         migrate(dsn)
     return run(administer(dsn, embedded.queue_id if check else embedded.install))
+
+
+async def _check_fence(dsn: DSN) -> None:
+    async with LanePool(dsn, 1, name="check") as pool:
+        await refuse_load(pool)
 
 
 async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], parent_left: Future[None]) -> None:
     limits = replace(limits_for(os.environ, embedded=True), connections=CLIENTS)
     if request.log_level != "DEBUG":
         logging.getLogger("uvicorn").setLevel(logging.WARNING)  # the parent says when it starts and stops
-    async with LanePool(dsn, LANES, name="node") as pool:
+    fence = Fence(partial(exit_now, RESTORED))
+    async with LanePool(dsn, LANES, name="node", hosts=Hosts(dsn.hosts, guard=fence.guard)) as pool:
+        await (wait_for_load if request.background else refuse_load)(pool)
         await check_server(pool)
         await check_schema(pool)
         queue_id = await pool.read(embedded.queue_id, budget_s=limits.transaction_s)
@@ -87,4 +100,5 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
         with socket.socket(fileno=request.listener) as listening:
-            await node.serve(sockets=[listening])
+            async with fence.raising(pool) if request.background else nullcontext():
+                await node.serve(sockets=[listening])

@@ -8,7 +8,7 @@ waits for the end.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,7 +20,7 @@ from orbit.server.records import fence as sql
 from orbit.server.records.migrate import UnknownSchema, check_schema
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
     from typing import Never
 
     from orbit.mysql.pool import LanePool
@@ -68,11 +68,20 @@ class Fence:
         # Only now, because other transactions would find the fence lower than a number that is not committed.
         self._seen = max(self._seen, raised)
 
-    async def keep_raising(self, pool: LanePool) -> Never:
-        """Advance the fence now, soon after other transactions, and rarely without any. Safe to cancel.
+    @asynccontextmanager
+    async def raising(self, pool: LanePool) -> AsyncIterator[None]:
+        """Advance the fence now, soon after other transactions, rarely without any, and at the end. Safe to cancel.
 
         This is also how a node at rest notices a load.
         """
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(self._keep_raising(pool), name="fence")
+            yield
+            task.cancel()
+        with suppress(DatabaseError):
+            await self.advance(pool)
+
+    async def _keep_raising(self, pool: LanePool) -> Never:
         failing = False
         while True:
             try:
@@ -115,6 +124,12 @@ async def is_loading(pool: LanePool) -> bool:
         return True
     await check_schema(pool)
     raise UnknownSchema(f"the tables {sql.FIRST} and {sql.LAST} are missing; run `receiver migrate`")
+
+
+async def refuse_load(pool: LanePool) -> None:
+    """Raise UnknownSchema if a dump is half loaded, and what `is_loading` does. Safe to cancel."""
+    if await is_loading(pool):
+        raise UnknownSchema(sql.LOADING)
 
 
 async def wait_for_load(pool: LanePool) -> None:

@@ -24,7 +24,7 @@ _PATHS = re.compile(r"/opt/|/etc/(?:result-inbox|mysql|nginx|systemd)\b")
 _SOURCES = ("pyproject.toml", "README.md", "LICENSE", "schema.sql", "orbit", "receiver")
 
 
-def _program(package: str, path: str) -> tuple[str, ...]:
+def debian_program(package: str, path: str) -> tuple[str, ...]:
     """Return the command for a program of a Debian package, which is unpacked into the sandbox's cache once."""
     root = Cache(cache_root(os.environ)).keep(
         f"programs/{package}",
@@ -65,7 +65,8 @@ class Host:
             (self.checkout / "deploy" / file.name).write_text(self._local(file.read_text()))
         login = f"--host=127.0.0.1 --port={mysql_port} --user={admin.user}"
         client, dump = (
-            f"{shlex.join(_program('mysql-client-core', f'usr/bin/{name}'))} --no-defaults --no-login-paths {login}"
+            shlex.join(debian_program("mysql-client-core", f"usr/bin/{name}"))
+            + f" --no-defaults --no-login-paths {login}"
             for name in ("mysql", "mysqldump")
         )
         password = f"MYSQL_PWD={shlex.quote(admin.password)}"
@@ -165,7 +166,7 @@ class Host:
             f"daemon off; master_process off; pid {folder}/pid; events {{}}\n"
             f"http {{ access_log off; {temporary} include {folder}/conf.d/*.conf; }}\n"
         )
-        command = [*_program("nginx", "usr/sbin/nginx"), "-e", "stderr", "-c", str(folder / "nginx.conf")]
+        command = [*debian_program("nginx", "usr/sbin/nginx"), "-e", "stderr", "-c", str(folder / "nginx.conf")]
         process = self._spawn(command, {})
         wait_until(lambda: process.poll() is not None or _listens(self._proxy_port), "nginx to listen")
         assert process.poll() is None, "nginx did not start"

@@ -157,17 +157,14 @@ async def test_other_nodes_and_routine_work_stop_nothing(bench, start):
     assert (len(await bench.ids()), nodes[0].noticed, nodes[1].noticed) == (42, [], [])
 
 
-async def test_the_fence_is_raised_at_the_start_and_after_work(bench, start, monkeypatch):
+async def test_the_fence_is_raised_at_the_start_after_work_and_at_the_end(bench, start, monkeypatch):
     monkeypatch.setattr(module, "AFTER_WORK_S", 0.01)
     monkeypatch.setattr(module, "AT_REST_S", 3_600)
     node = await start()
     numbers = partial(bench.sql, f"SELECT number FROM {LAST}")
-    raising = asyncio.create_task(node.fence.keep_raising(node.pool))
-    try:
+    async with node.fence.raising(node.pool):
         await eventually(lambda: asyncio.sleep(0, node.pool.tally.committed))
         assert await numbers() == [(1,)]
         await node.insert("a")
         await eventually(numbers, [(2,)].__eq__)
-    finally:
-        raising.cancel()
-        await asyncio.wait({raising})
+    assert await numbers() == [(3,)]
