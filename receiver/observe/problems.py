@@ -232,7 +232,7 @@ def _lost(tasks: Listed) -> Problem:
         source="outbox",
         title=f"Submitted tasks are missing in Orbit: at least {len(tasks.keys):,}",
         advice=f"Orbit has confirmed these, and they have no stored result: {_named(tasks)}. Its database went back to"
-        " an earlier state, so follow the steps for that in docs/production.md. `receiver verify --platform` names all"
+        " an earlier state, so follow the steps for that in docs/separate.md. `receiver verify --platform` names all"
         " such tasks. One that a worker had already begun runs a second time when you send them again with:",
         command="receiver outbox resubmit",
         urgent=True,

@@ -1,4 +1,4 @@
-"""A folder that stands for the hosts of docs/production.md, with the real nginx, openssl, pip and MySQL client.
+"""A folder that stands for the hosts of docs/separate.md, with the real nginx, openssl, pip and MySQL client.
 
 Only `apt-get` and `systemctl` are replaced. Paths lead into the folder, and addresses to free ports on loopback.
 """

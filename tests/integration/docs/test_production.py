@@ -1,86 +1,135 @@
-"""The installation in docs/production.md, run as printed: from an empty host to a result in the application's table."""
+"""A Django project with Celery follows the README and docs/production.md, with only its own account."""
 
-import os
 import re
-import stat
-import sys
-from contextlib import ExitStack
+import shlex
+import signal
 
+import httpx
 import pytest
+import yaml
 
-from orbit.sandbox import mysql_server
-from orbit.sandbox.mysql.server import admin_cursor
-from tests.integration.docs.host import Host
-from tests.support.checkout import ROOT
+from orbit.sandbox.mysql.ports import free_port
+from tests.integration.docs.reader import START_S, Reader
 from tests.support.contract.pages import Page
-from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.waiting import wait_until
+from tests.support.receiver.embedded import own_database  # noqa: F401 - a fixture
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(sys.platform != "linux", reason="the page is for Debian"),
-]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
+PAGE = Page("production.md")
+SETTINGS, COMMANDS, TASKS, _DOCKER = Page("../README.md").blocks("With Django and Celery")
 
-def blocks(heading):
-    section = Page("production.md").text.split(f"\n## {heading}\n", 1)[1].split("\n## ", 1)[0]
-    return re.findall(r"^```sh\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+PROJECT = """
+```sh
+django-admin startproject mysite .
+python manage.py startapp shop
+```
+```python
+# mysite/settings.py
+import pymysql
 
+pymysql.install_as_MySQLdb()
+INSTALLED_APPS = ["shop"]
+MIDDLEWARE, ROOT_URLCONF = [], None
+DATABASES["default"] = {database}
+CELERY_BROKER_URL = "redis://127.0.0.1:1"
+CELERY_BEAT_SCHEDULE = {{"interest": {{"task": "shop.tasks.credit", "schedule": 0.5, "args": (2, 1)}}}}
+CELERY_WORKER_CONCURRENCY = 1
+```
+```python
+# mysite/__init__.py
+import os
 
-*INSTALL, SUBMIT, LOOK = blocks("Install")
-SHOP = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.DOTALL | re.MULTILINE)[0]
+from celery import Celery
 
-
-@pytest.fixture(scope="module")
-def server():
-    """A MySQL of its own, because the page changes its certificate, which it must be able to read here."""
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as own:
-        yield own
-
-
-@pytest.fixture(scope="module")
-def host(server, tmp_path_factory):
-    with ExitStack() as stack:
-        installed = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
-        (installed.checkout / "shop.py").write_text(SHOP)
-        for commands in INSTALL:
-            installed.run(commands)
-        yield installed
-
-
-def rows(server, statement):
-    with admin_cursor(server.admin) as cursor:
-        cursor.execute(statement)
-        return list(cursor.fetchall())
-
-
-def test_a_task_ends_with_its_result_in_the_inbox_and_the_order(host, server):
-    assert "state=SUCCEEDED" in host.run(SUBMIT)
-
-    wait_until(lambda: rows(server, "SELECT state FROM results.orders") == [("PAID",)], "the order")
-    assert rows(server, "SELECT COUNT(*) FROM results.receiver_inbox") == [(1,)]
-    # The page goes on in the shell of the submission, whose key gives the same task again.
-    assert "charged" in host.run(SUBMIT + LOOK)
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "mysite.settings")
+app = Celery("mysite")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+```
+```python
+# shop/models.py
+class Wallet(models.Model):
+    cents = models.IntegerField(default=0)
 
 
-def test_the_users_of_the_services_can_read_the_authorities_but_no_secret(host):
-    files = (host.root / "etc/result-inbox").iterdir()
-    public = {file.name for file in files if file.stat().st_mode & stat.S_IROTH}
-    assert public - {"worker.env"} == {"ca.pem", "trusted.pem", "receiver.env"}
+class Payment(models.Model):
+    wallet = models.ForeignKey(Wallet, models.CASCADE)
+    cents = models.IntegerField()
+```
+```sh
+python manage.py makemigrations shop
+```
+"""
+"""The project before its move, in the form of a page."""
 
 
-def test_the_certificates_pass_the_strict_check_of_newer_pythons(host):
-    verdicts = host.run("cd /etc/result-inbox; openssl verify -x509_strict -CAfile ca.pem db.pem orbit.pem")
-    assert verdicts.splitlines() == ["db.pem: OK", "orbit.pem: OK"]
+class Shop(Reader):
+    def __init__(self, runs, dsn):
+        super().__init__(runs)
+        ((host, port),) = dsn.hosts
+        login = {"HOST": host, "PORT": port, "USER": dsn.user, "PASSWORD": dsn.password, "NAME": dsn.database}
+        self.follow(PROJECT.format(database=login | {"ENGINE": "django.db.backends.mysql"}))
+        self.follow(f"```python\n{SETTINGS}```\n```python\n{TASKS}```")
+        self._login = f"--no-defaults --host={host} --port={port} --user={dsn.user}"
+        self._database = dsn.database
+        runs.environ["MYSQL_PWD"] = dsn.password
+
+    def client(self, command):
+        """Run Debian's `mysql` or `mysqldump`, which are MariaDB's, as the page says for those."""
+        program, rest = command.replace("--set-gtid-purged=OFF", "").split(" ", 1)
+        program = {"mysql": "mariadb", "mysqldump": "mariadb-dump"}[program]
+        return self.run(f"{program} {self._login} {rest.replace('shop ', f'{self._database} ', 1)}")
+
+    def call(self, code):
+        self.run(f"python manage.py shell -c {shlex.quote(f'from shop.tasks import *; {code}')}")
+
+    def cents(self, wallet):
+        return int(self.client(f"mysql -N shop -e 'SELECT cents FROM shop_wallet WHERE id = {wallet}'"))
+
+    def work_until(self, reached):
+        worker = self.serve(COMMANDS.splitlines()[-1], "working")
+        wait_until(reached, "the credit", deadline_s=START_S)
+        worker.send_signal(signal.SIGTERM)
+        assert worker.wait(START_S) == 0
 
 
-def test_a_separate_worker_and_receiver_take_over(host, server):
-    rows(server, "INSERT INTO results.orders VALUES ('order-2', 'NEW')")
-    for commands in blocks("Separate workers and receivers"):
-        host.run(commands)
+@pytest.fixture
+def shop(runs, own_database):  # noqa: F811
+    moved = Shop(runs, own_database.dsn)
+    moved.run(COMMANDS.splitlines()[1])
+    moved.call("Wallet.objects.create(id=1); Wallet.objects.create(id=2)")
+    return moved
 
-    assert "state=SUCCEEDED" in host.run(SUBMIT.replace("order-1", "order-2"))
 
-    state = "SELECT state FROM results.orders WHERE order_key = 'order-2'"
-    wait_until(lambda: rows(server, state) == [("PAID",)], "the handler's row")
+def test_the_page_moves_a_project_as_the_readme_does():
+    pip, settings, commands, _beat = PAGE.blocks("Move the project")
+    assert (settings, pip + commands) == (SETTINGS, re.sub(r" +#.*", "", COMMANDS))
+
+
+def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
+    back_up, restore = PAGE.blocks("Backup and restore")
+    shop.call("pay_in(1, 1999); transaction.set_autocommit(False); pay_in(1, 7); transaction.rollback()")
+    shop.client(back_up)
+    shop.call("pay_in(1, 500)")
+    shop.work_until(lambda: shop.cents(1) >= 2499)
+    assert shop.cents(1) == 2499
+
+    shop.client(restore)
+
+    assert shop.cents(1) == 0
+    shop.work_until(lambda: shop.cents(1))
+    assert shop.cents(1) == 1999
+    shop.run(*PAGE.blocks("Look at your tasks"))
+
+
+def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
+    (container,) = yaml.safe_load(*PAGE.blocks("Run it in containers"))["containers"]
+    (variable,) = container["env"]
+    runs.environ[variable["name"]] = address = f"127.0.0.1:{free_port()}"
+    shop.serve(shlex.join(container["command"]), "working")
+    runs.launch("bash", "-c", f"exec {PAGE.blocks('Move the project')[-1]}")
+
+    wait_until(lambda: shop.cents(2), "a task of beat", deadline_s=START_S)
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert httpx.get(f"http://{address}{container[probe]['httpGet']['path']}", trust_env=False).status_code == 200

@@ -1,4 +1,4 @@
-"""The backups and restores of docs/production.md, run as printed, with real dumps and the page's own accounts."""
+"""The backups and restores of docs/separate.md, run as printed, with real dumps and the page's own accounts."""
 
 import os
 import re
@@ -120,14 +120,14 @@ def shop(tmp_path_factory):
         server = stack.enter_context(mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True))
         host = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
         (host.checkout / "shop.py").write_text(SHOP)
-        for commands in blocks("production.md", "## Install")[:-2]:
+        for commands in blocks("separate.md", "## Install")[:-2]:
             host.run(commands)
         host.run("mysql results -e 'CREATE TABLE steps (step VARCHAR(16), order_key VARCHAR(32))'")
         yield Shop(host, server)
 
 
 def test_one_dump_of_both_databases_needs_no_further_step(shop):
-    back_up, stop, load = blocks("production.md", "### Both databases on one server")
+    back_up, stop, load = blocks("separate.md", "### Both databases on one server")
     shop.run("orbit queue pause")
     shop.order(5)
     shop.run(f"orbit queue resume\n{back_up}")
@@ -145,7 +145,7 @@ def test_one_dump_of_both_databases_needs_no_further_step(shop):
 
 @pytest.mark.parametrize("older", ["orbit", "results"])
 def test_two_dumps_from_different_moments_leave_each_step_once(shop, older):
-    (of_orbit,) = blocks("production.md", "### Two servers")
+    (of_orbit,) = blocks("separate.md", "### Two servers")
     dumps = {"orbit": of_orbit, "results": blocks("replay.md", "## Back up")[0]}
     shop.run("orbit queue pause")
     shop.order(5)
@@ -163,7 +163,7 @@ def test_two_dumps_from_different_moments_leave_each_step_once(shop, older):
 
     shop.rows("RESET BINARY LOGS AND GTIDS")  # as on a new server
     shop.run("mysql orbit < orbit.sql; mysql results < results.sql")
-    steps = "production.md", "### After a restore to an older state"
+    steps = "separate.md", "### After a restore to an older state"
     for statements in blocks(*steps, "sql"):
         shop.run(f"mysql orbit <<'END'\n{statements}END")
     mark, fetch, resume = blocks(*steps)
@@ -188,7 +188,7 @@ def test_a_dump_by_mariadb_is_loaded_with_the_same_tables_and_rows(shop):
     before = platform()
     assert "ERROR 3105" in shop.run("mysql orbit < orbit.sql 2>&1 || true")
 
-    shop.run(*blocks("production.md", "### A dump by MariaDB's mysqldump"))
+    shop.run(*blocks("separate.md", "### A dump by MariaDB's mysqldump"))
 
     assert platform() == before
     shop.run("systemctl start orbit receiver-work")

@@ -68,7 +68,7 @@ async def test_after_a_restore_open_tasks_get_unseen_versions_and_queues_are_pau
     ended = await cancelled_task(api)
     waiting = (await api.submit()).json()["task"]["task_id"]
 
-    for statement in statements("production.md", "UPDATE"):
+    for statement in statements("separate.md", "UPDATE"):
         await named_rows(platform_dsn, statement)
 
     assert int((await api.cancel(waiting)).json()["version"]) > 1_000_000
@@ -89,7 +89,7 @@ async def test_after_a_restore_no_occurrence_comes_again(node, api, platform_dsn
             "UPDATE schedules SET next_at = next_at - INTERVAL 3 HOUR, due_at = next_at, catch_up_until = next_at,"
             " last_error = 'old' WHERE name = 'report'"
         )
-        runbook = statements("production.md", ("SELECT", "UPDATE"))
+        runbook = statements("separate.md", ("SELECT", "UPDATE"))
         noted = [name for statement in runbook for name, *_ in await admin.sql(statement)]
         await admin.sql("COMMIT")
     await fire_due(node.platform)

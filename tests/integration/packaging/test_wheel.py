@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from configparser import ConfigParser
+from contextlib import contextmanager
 from dataclasses import dataclass
 from email.parser import HeaderParser
 from importlib import metadata
@@ -21,11 +22,12 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.support.checkout import ROOT
+from tests.support.contract.pages import Page
 from tests.support.processes.sandbox_runs import line, rest
 from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from tests.support.processes.sandbox_runs import Runs
 
@@ -227,31 +229,32 @@ def test_only_the_page_of_a_receiver_needs_the_extra_web(wheel: Wheel) -> None:
     assert (done.returncode, "cannot connect" in done.stderr.lower()) == (1, True)
 
 
-@pytest.mark.timeout(600)
-def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel: Wheel, runs: Runs) -> None:
-    section = (ROOT / "README.md").read_text().split("\n## ")[1]
-    app, commands, restore = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
-    install, dev, submit, select = commands.splitlines()
-    (runs.folder / "here/shop.py").write_text(app)
-    environment, constraints, keyboard = (runs.folder / name for name in ("venv", "constraints.txt", "keyboard"))
+def install(command: str, wheel: Wheel, runs: Runs) -> None:
+    """Run a page's `pip install` in a new virtual environment, and let all later commands use that."""
+    environment, constraints = runs.folder / "venv", runs.folder / "constraints.txt"
     subprocess.run([sys.executable, "-m", "venv", environment], check=True)
     # The locked versions, so that somebody else's new release cannot fail this test.
     constraints.write_text("\n".join(re.findall(r"^\S+==\S+", (ROOT / "requirements.lock").read_text(), re.MULTILINE)))
     path = f"{environment / 'bin'}:{os.environ['PATH']}"
     subprocess.run(
-        ["bash", "-c", install.replace("/path/to/result-inbox", str(wheel.path))],
+        ["bash", "-c", command.replace("/path/to/result-inbox", str(wheel.path))],
         cwd=runs.folder / "here",
         env=os.environ | {"PATH": path, "PIP_CONSTRAINT": str(constraints), "PYTHONPATH": ""},
         check=True,
     )
     runs.environ |= {"PATH": path, "PYTHONPATH": ""}
-    os.mkfifo(keyboard)
-    shell = runs.launch("bash", "-c", f"exec {dev} <{keyboard}")
+
+
+@contextmanager
+def shell_of(command: str, runs: Runs) -> Iterator[Callable[[str], list[str]]]:
+    """Run a command that opens a shell. Yield a function that types a line there, and returns what it has printed."""
+    os.mkfifo(keyboard := runs.folder / "keyboard")
+    shell = runs.launch("bash", "-c", f"exec {command} <{keyboard}")
 
     with keyboard.open("w", buffering=1) as typed:
 
         def printed_by(command: str) -> list[str]:
-            typed.write(f"{command}; echo $? ended\n")
+            typed.write(f"{command}\necho $? ended\n")
             lines = [line(shell)]
             while not lines[-1].endswith(" ended"):
                 assert lines[-1], runs.stderr()
@@ -259,7 +262,39 @@ def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel:
             assert lines.pop() == "0 ended", runs.stderr()
             return lines
 
-        printed_by(submit)
+        yield printed_by
+        typed.write("exit\n")
+
+    assert rest(shell) == (0, "")
+    wait_until(lambda: not runs.processes(), "the end of all processes")
+
+
+@pytest.mark.timeout(600)
+def test_the_commands_of_the_readme_put_a_result_into_ones_own_table(wheel: Wheel, runs: Runs) -> None:
+    app, commands = Page("../README.md").blocks("Try it without a project")
+    pip, sandbox, *steps, select = commands.splitlines()
+    (runs.folder / "here/shop.py").write_text(app)
+    install(pip, wheel, runs)
+
+    with shell_of(sandbox, runs) as printed_by:
+        for step in steps:
+            printed_by(step)
+        wait_until(lambda: "event applied" in runs.stderr(), "the result", deadline_s=120)
+        assert printed_by(select)[1:] == ["order-1\tPAID"]
+        assert "shop.charge" in printed_by("orbit task list --state SUCCEEDED")[0]
+
+
+@pytest.mark.timeout(600)
+def test_the_trial_of_a_separate_orbit_brings_a_lost_result_back(wheel: Wheel, runs: Runs) -> None:
+    app, _ = Page("../README.md").blocks("Try it without a project")
+    commands, restore = Page("separate.md").blocks("Try it")
+    pip, dev, *steps, select = commands.splitlines()
+    (runs.folder / "here/shop.py").write_text(app)
+    install(pip, wheel, runs)
+
+    with shell_of(dev, runs) as printed_by:
+        for step in steps:
+            printed_by(step)
         wait_until(lambda: "event applied" in runs.stderr(), "the result")
         assert printed_by(select)[1:] == ["order-1\tPAID"]
         tasks, results = re.findall(r"in a browser: (\S+)", runs.stderr())
@@ -271,7 +306,3 @@ def test_the_four_commands_of_the_readme_put_a_result_into_ones_own_table(wheel:
         assert printed_by(look)[1:] == ["order-1\tNEW"]
         printed_by(replay)
         assert printed_by(look)[1:] == ["order-1\tPAID"]
-        typed.write("exit\n")
-
-    assert rest(shell) == (0, "")
-    assert runs.processes() == set()

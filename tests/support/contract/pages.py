@@ -52,6 +52,11 @@ class Page:
             rows.append([cell.strip() for cell in line.strip("|").split("|")])
         return rows
 
+    def blocks(self, heading: str) -> list[str]:
+        """The code of the section with this heading of the second level."""
+        section = self.text.split(f"\n## {heading}\n", 1)[1].split("\n## ", 1)[0]
+        return re.findall(r"^```\w+\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+
     def conversations(self, vocabulary: Vocabulary) -> list[Conversation]:
         """The blocks of the page, a new conversation with each hello."""
         found: list[Conversation] = []

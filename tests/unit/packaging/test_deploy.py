@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 UNITS = sorted((ROOT / "deploy").glob("*.service"))
 COMMANDS = {"receiver": receiver, "orbit": click.Group("orbit", {"serve": serve, "worker": worker})}
-PAGES = (ROOT / "docs/reference/receiver.md").read_text() + (ROOT / "docs" / "production.md").read_text()
+PAGES = (ROOT / "docs/reference/receiver.md").read_text() + (ROOT / "docs" / "separate.md").read_text()
 
 
 def settings(unit: Path) -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Two nodes under load go through the steps of docs/production.md, to a copy of this version with one more revision."""
+"""Two nodes under load go through the steps of docs/separate.md, to a copy of this version with one more revision."""
 
 import asyncio
 import os
