@@ -216,11 +216,14 @@ screenshots: $(installed) ## Write the images in docs/images again, after a chan
 SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
-HANDLER ?= orm
+# ONLY names faults of one kind of run.
+HANDLER ?= $(if $(ONLY),orm,orm embedded)
 
 .PHONY: chaos
 chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes
-	@python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $(HANDLER)
+	@for handler in $(HANDLER); do \
+	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler || exit; \
+	done
 
 SEQUENCES ?= 100
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from tests.support.chaos.embedded.run import chaos as embedded_chaos
 from tests.support.chaos.run import chaos
 from tests.support.chaos.shop import HANDLERS
 
@@ -19,7 +20,7 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--seed", type=int, required=True)
 @click.option("--seconds", type=float, required=True)
 @click.option("--only", default="", help="Only cause faults whose names have this text.")
-@click.option("--handler", type=click.Choice(list(HANDLERS)), default="orm")
+@click.option("--handler", type=click.Choice([*HANDLERS, "embedded"]), default="orm")
 def main(seed: int, seconds: float, only: str, handler: str) -> None:
     """Run the platform and the receivers with the faults of this seed."""
     # The workers in this process log every fault.
@@ -30,7 +31,10 @@ def main(seed: int, seconds: float, only: str, handler: str) -> None:
     def say(text: str) -> None:
         print(f"{time.monotonic() - begun:6.1f} s  {text}", flush=True)
 
-    run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler))
+    if handler == "embedded":
+        run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only))
+    else:
+        run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler))
     say("everything has come to rest")
     for name, said in run.violations.items():
         print(f"VIOLATED {name}:", *said[:20], sep="\n  ")

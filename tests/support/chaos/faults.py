@@ -221,7 +221,7 @@ def _end(planned: Planned) -> End:
     return (End.RST, End.FIN)[planned.target % 2]
 
 
-_COMMITS: Final[Mapping[str, Callable[[Planned], Fault]]] = {
+AT_COMMIT: Final[Mapping[str, Callable[[Planned], Fault]]] = {
     "drop the OK of a COMMIT": lambda planned: DropCommitOk(_end(planned)),
     "cut before a COMMIT": lambda planned: CutBeforeCommit(_end(planned)),
     "cut after a COMMIT": lambda _: CutAfterCommit(),
@@ -257,8 +257,8 @@ _FRAMES: Final[Mapping[str, Callable[[Planned], Fault]]] = {
 
 CATALOGUE: Final[Mapping[str, Cause]] = MappingProxyType(
     {
-        **{f"{name} of the receivers": partial(at_commit, make) for name, make in _COMMITS.items()},
-        **{f"{name} of the platform": partial(at_node_commit, make) for name, make in _COMMITS.items()},
+        **{f"{name} of the receivers": partial(at_commit, make) for name, make in AT_COMMIT.items()},
+        **{f"{name} of the platform": partial(at_node_commit, make) for name, make in AT_COMMIT.items()},
         **{name: partial(at_frame, make) for name, make in _FRAMES.items()},
         "kill a receiver": partial(kill_receiver, signal.SIGKILL),
         "kill another receiver": partial(kill_receiver, signal.SIGKILL),

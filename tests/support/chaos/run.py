@@ -31,11 +31,12 @@ from tests.support.sdk.runners import running
 from toxiproxy import UnfiredFault, UnrecognisedTraffic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection, Mapping
     from pathlib import Path
     from typing import Never
 
     from orbit.protocol.http.history import AttemptRecord
+    from tests.support.chaos.faults import Cause
 
 PAUSE_S: Final = 0.2
 """Between two orders."""
@@ -171,14 +172,14 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
             producing = [asyncio.create_task(_order(run, world)), asyncio.create_task(_cancel(run, producers[1]))]
             if families is not None:
                 await _calm(run, world)
-            await asyncio.gather(*(_cause(run, world, one) for one in run.planned))
+            await asyncio.gather(*(cause(run, world, one, {**CATALOGUE, **hostages.CATALOGUE}) for one in run.planned))
             run.say("all faults are over; waiting until everything has come to rest")
             run.over = True
             await asyncio.gather(*producing)
             run.tasks += world.hostages
             await _drain(run, world)
             await _end(looking, reviewing)
-        await _stop(run, world)
+        await end_receivers(run, world)
         await asyncio.to_thread(world.save_logs)
         run.snapshots.append(await _snapshot(world))
         orders = await asyncio.to_thread(look.orders, world.receiver_dsn, world.platform_dsn, world.orders_taken_back)
@@ -231,10 +232,11 @@ async def _watch(families: Families) -> Never:
         await asyncio.sleep(PAUSE_S)
 
 
-async def _cause(run: Run, world: World, planned: Planned) -> None:
+async def cause(run: Run, world: World, planned: Planned, catalogue: Mapping[str, Cause]) -> None:
+    """Cause a fault at its time, and count it if it has fired."""
     await asyncio.sleep(planned.at_s)
     try:
-        await {**CATALOGUE, **hostages.CATALOGUE}[planned.name](world, planned)
+        await catalogue[planned.name](world, planned)
     except (AssertionError, TimeoutError) as error:
         run.say(f"NOT FIRED: {planned.name}: {error}")
     else:
@@ -307,8 +309,8 @@ async def _drain(run: Run, world: World) -> None:
                 await asyncio.sleep(0.5)
 
 
-async def _stop(run: Run, world: World) -> None:
-    """End the receivers as an operator does. Nothing may be left open."""
+async def end_receivers(run: Run, world: World, also_allowed: Collection[int] = ()) -> None:
+    """End the receivers as an operator does. Nothing may be left open. Earlier ones may have `also_allowed` codes."""
     for member in world.members:
         process = await member.consuming()
         member.stop()
@@ -317,7 +319,7 @@ async def _stop(run: Run, world: World) -> None:
             run.violations.setdefault("ends_in_order", []).append(f"a receiver ended with {code}: {process.noise}")
         for ended, code in member.runs:
             run.killed += code == -signal.SIGKILL
-            if code not in {0, -signal.SIGKILL} and any(map(member.started, ended.log)):
+            if code not in {0, -signal.SIGKILL, *also_allowed} and any(map(member.started, ended.log)):
                 run.violations.setdefault("ends_in_order", []).append(f"a receiver ended by itself: {ended.noise}")
     left: list[str] = []
 

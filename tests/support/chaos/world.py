@@ -46,11 +46,11 @@ RESTART_S: Final = 1.0
 TASK_LEASE_S: Final = 6.0
 # Leases of a few seconds, so that what is lost comes back soon.
 NODE: Final = f"""
-from functools import partial
+from dataclasses import replace
 from orbit.cli import main
 from orbit.protocol.limits import Limits
 from orbit.server.run import cli
-cli.Limits = partial(Limits, task_lease_s={TASK_LEASE_S}, session_s=12.0, delivery_lease_s=8.0)
+cli.Limits = lambda **given: replace(Limits(**given), task_lease_s={TASK_LEASE_S}, session_s=12.0, delivery_lease_s=8.0)
 main.main()
 """
 IMPATIENT: Final = Limits(task_lease_s=TASK_LEASE_S, control_s=3.0, heartbeat_s=1.0)
@@ -63,8 +63,9 @@ COMMANDS: Final = {"app": ("work",), "processes": ("work", "--processes", "--max
 class Member:
     """A receiver that is started again whenever it ends, as a service manager does."""
 
-    def __init__(self, command: Sequence[str], variables: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], variables: Mapping[str, str], *, own_group: bool = False) -> None:
         self._command = command
+        self._own_group = own_group
         self.started = message("working" if command[0] == "work" else "consuming")
         """Matches the line that ends a start. Before it, a process may give up because a server is away."""
         self._variables = variables
@@ -78,7 +79,7 @@ class Member:
     async def run(self) -> None:
         """Keep it running until `stop`."""
         while not self._stopping:
-            async with ReceiverProcess(*self._command, variables=self._variables) as process:
+            async with ReceiverProcess(*self._command, variables=self._variables, own_group=self._own_group) as process:
                 self.process = process
                 code, _ = await process.ended(float("inf"))
                 self.runs.append((process, code))
@@ -208,12 +209,14 @@ class World:
                 subscription_id=self.subscription_id,
             )
             variables |= {"RECEIVER_AUTO_REPLAY": "1", CALLS_VARIABLE: str(self.calls_file)}
-            member = Member(self.command, variables | shop.HANDLERS[self._handler])
-            self.members.append(member)
-            running = asyncio.create_task(member.run(), name=f"receiver-{number}")
-            self._stack.push_async_callback(_end, running)
+            self._keep_running(Member(self.command, variables | shop.HANDLERS[self._handler]))
         for member in self.members:
             await member.consuming()
+
+    def _keep_running(self, member: Member) -> None:
+        running = asyncio.create_task(member.run(), name=f"receiver-{len(self.members)}")
+        self.members.append(member)
+        self._stack.push_async_callback(_end, running)
 
     def control(self, side: str) -> Control:
         """The control of the MySQL server of the platform or the receivers."""

@@ -34,7 +34,11 @@ class ReceiverProcess:
     `log` holds the JSON lines of stderr, `noise` its other lines.
     """
 
-    def __init__(self, *command: str, variables: Mapping[str, str], module: str | None = None) -> None:
+    def __init__(
+        self, *command: str, variables: Mapping[str, str], module: str | None = None, own_group: bool = False
+    ) -> None:
+        """With `own_group`, it leads a process group, which a test may signal as a whole."""
+        self._own_group = own_group
         program = ("cmd/receiver",) if module is None else ("-m", module)
         self._command = (sys.executable, *program, *command)
         # Other modules are applications, which decide themselves what is imported first.
@@ -48,7 +52,7 @@ class ReceiverProcess:
 
     async def __aenter__(self) -> Self:
         environ = {"PATH": os.environ["PATH"], **self._variables}
-        if self._forks and self._command[0] == sys.executable:
+        if self._forks and not self._own_group and self._command[0] == sys.executable:
             self._process = await python(*self._command[1:], env=environ)
         else:
             self._process = await asyncio.create_subprocess_exec(
@@ -58,6 +62,7 @@ class ReceiverProcess:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
+                start_new_session=self._own_group,
             )
         self._reading = asyncio.create_task(self._read(self._process), name="receiver-log")
         return self
