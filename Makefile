@@ -55,7 +55,7 @@ lint: $(installed) ## Check style, types and imports between packages
 	@ruff format --check .
 	@mypy
 	@lint-imports pyproject.toml
-	@lint-imports imports-at-start.toml
+	@lint-imports --no-cache imports-at-start.toml  # a shared cache would hide the changes that the first run has seen
 
 .PHONY: test
 test: $(installed) ## Run the tests on a real MySQL, four files at a time
