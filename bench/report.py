@@ -133,7 +133,7 @@ def insert(page: str, made: str) -> str:
 
 def _plot_ratios(found: list[Line], path: Path) -> None:
     """Draw a dot for each comparison, and a line from its worst to its best round."""
-    from matplotlib import pyplot, ticker  # noqa: PLC0415 - tables need none
+    from matplotlib import pyplot, ticker  # tables need none
 
     figure, axes = pyplot.subplots(figsize=(10, 1 + 0.26 * len(found)), layout="constrained")
     for place, line in enumerate(found):
@@ -155,7 +155,7 @@ def _plot_ratios(found: list[Line], path: Path) -> None:
 
 def _plot_cpu(file: dict[str, Any], case: str, path: Path) -> None:
     """Draw the CPU time of each process for one task, for both sides."""
-    from matplotlib import pyplot  # noqa: PLC0415 - tables need none
+    from matplotlib import pyplot  # tables need none
 
     result = next(one for one in file["results"] if one["case"] == case)
     figure, axes = pyplot.subplots(figsize=(10, 2.2), layout="constrained")
@@ -176,7 +176,7 @@ def _plot_cpu(file: dict[str, Any], case: str, path: Path) -> None:
 
 
 def _save(figure: Any, path: Path) -> None:
-    from matplotlib import pyplot, rcParams  # noqa: PLC0415 - tables need none
+    from matplotlib import pyplot, rcParams  # tables need none
 
     # With these settings, the same results give the same file.
     rcParams["svg.hashsalt"] = "bench"

@@ -48,7 +48,7 @@ class Span:
 
     def activate(self) -> None:
         """Make this the current span until the end of the current `contextvars.Context`."""
-        from opentelemetry import context, trace  # noqa: PLC0415 - see the module's docstring
+        from opentelemetry import context, trace  # see the module's docstring
 
         self._token = context.attach(trace.set_span_in_context(self._span))
 
@@ -59,7 +59,7 @@ class Span:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        from opentelemetry import context  # noqa: PLC0415
+        from opentelemetry import context
 
         if self._token is not None:
             context.detach(self._token)
@@ -67,7 +67,7 @@ class Span:
 
     def resumed(self) -> AbstractContextManager[object]:
         """Make this the current span inside, in another `contextvars.Context`, and do not end it."""
-        from opentelemetry import trace  # noqa: PLC0415
+        from opentelemetry import trace
 
         return trace.use_span(self._span, record_exception=False, set_status_on_exception=False)
 
@@ -77,7 +77,7 @@ class Span:
 
     def end(self, error: str | None = None) -> None:
         """End the span. `error` is a class or a code, and never a text with data."""
-        from opentelemetry.trace import StatusCode  # noqa: PLC0415
+        from opentelemetry.trace import StatusCode
 
         if error is not None:
             self._span.set_attribute("error.type", error)
@@ -93,7 +93,7 @@ def current() -> TraceContext | None:
     """Return the context of the current span, to send it with a task. None if there is none."""
     if _tracer() is None:
         return None
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     members: dict[str, str] = {}
     TraceContextTextMapPropagator().inject(members)
@@ -104,7 +104,7 @@ def submission(queue_id: str, handler: str | None = None) -> Scope:
     """Open the span of a producer that submits one task, or several if `handler` is None."""
     if (tracer := _tracer()) is None:
         return _OFF
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
+    from opentelemetry.trace import SpanKind
 
     attributes = _messaging("submit", "send", queue_id)
     if handler is not None:
@@ -117,7 +117,7 @@ def attempt(task: AssignedTask) -> Span | None:
     """Open the span of a task's handler. Its parent is the span that submitted the task."""
     if (tracer := _tracer()) is None:
         return None
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
+    from opentelemetry.trace import SpanKind
 
     attributes = _messaging("run", "process", task.queue_id) | {
         "messaging.message.id": task.task_id,
@@ -133,7 +133,7 @@ def delivery(event: Event, subscription_id: str, parent: TraceContext | None) ->
     """Open the span of an event's handler. Its parent is the span that submitted the task."""
     if (tracer := _tracer()) is None:
         return _OFF
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
+    from opentelemetry.trace import SpanKind
 
     attributes = _messaging("handle", "process", event.queue_id) | {
         "messaging.message.id": event.event_id,
@@ -151,7 +151,7 @@ def storage(event: Event, *, table: str, consumer_name: str) -> Scope:
     """Open the span of the transaction that stores an event. End it after the COMMIT."""
     if (tracer := _tracer()) is None:
         return _OFF
-    from opentelemetry.trace import SpanKind  # noqa: PLC0415
+    from opentelemetry.trace import SpanKind
 
     attributes = {
         "db.system.name": "mysql",
@@ -179,7 +179,7 @@ def flush() -> None:
     """Export the spans that are still in memory, for at most `FLUSH_S`. For a process that ends without `atexit`."""
     if _tracer() is None:
         return
-    from opentelemetry import trace  # noqa: PLC0415
+    from opentelemetry import trace
 
     export = getattr(trace.get_tracer_provider(), "force_flush", None)  # only the providers of an SDK have it
     if export is not None:
@@ -199,8 +199,8 @@ def _messaging(name: str, kind: str, queue_id: str) -> dict[str, str | int]:
 
 def _child_of(parent: TraceContext | None) -> Context:
     """Return the context for a new span. The span that happens to be current here is not its parent."""
-    from opentelemetry import trace  # noqa: PLC0415
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
+    from opentelemetry import trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     own = trace.set_span_in_context(trace.INVALID_SPAN)
     return own if parent is None else TraceContextTextMapPropagator().extract(parent.to_members(), own)
@@ -209,7 +209,7 @@ def _child_of(parent: TraceContext | None) -> Context:
 def _tracer() -> trace.Tracer | None:
     if _API not in sys.modules:
         return None
-    from opentelemetry import trace  # noqa: PLC0415
+    from opentelemetry import trace
 
     provider = trace.get_tracer_provider()
     # Libraries import the API without recording anything. Then the provider is still the placeholder.

@@ -25,6 +25,13 @@ It uses `orbit.sdk` and `orbit.mysql`, but nothing from the platform. In `orbit`
 from typing import TYPE_CHECKING
 
 from orbit.runtime.exports import lazy_exports
+from receiver.app.extension import register as _register
+from receiver.celery.extension import CeleryExtension as _CeleryExtension
+from receiver.django.task_extension import DjangoTasksExtension as _DjangoTasksExtension
+
+# Only this module stands above both the App and the frameworks, and every use of an App imports it.
+_register(_DjangoTasksExtension())
+_register(_CeleryExtension())
 
 __all__ = [
     "App",

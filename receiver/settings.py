@@ -20,8 +20,9 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
+from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE, Handler, OnResult, load_handler, unsuitable
-from receiver.handler.function import as_handler, is_handler_named
+from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
 from receiver.inbox import names

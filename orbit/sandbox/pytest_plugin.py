@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 def orbit_sandbox() -> Iterator[Sandbox]:
     """One Orbit for the whole test session: MySQL, a platform with its schema, and one node. Raises SandboxError."""
     # Imported here, so that only tests that use it load the server's libraries.
-    from orbit.sandbox.stack import open_sandbox  # noqa: PLC0415 - see above
+    from orbit.sandbox.stack import open_sandbox  # see above
 
     with open_sandbox(os.environ) as sandbox:
         yield sandbox

@@ -3,6 +3,7 @@
 definition    `App`
 task          one of its tasks
 exactly_once  a task whose body runs as its result function
+extension     how Celery and `django.tasks` add their tasks
 options       a task's defaults and its schedule
 queues        the names by which a process chooses its tasks
 retries       the exceptions of `retry_on`

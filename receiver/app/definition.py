@@ -18,11 +18,11 @@ import typing
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from orbit.protocol.worker.frames import CAPABILITIES_MAX
-from orbit.runtime.extras import load
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
 from receiver.app import exactly_once
+from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
@@ -134,9 +134,10 @@ class App(Router, WorkerRunner):
         return {self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers}
 
     def discover(self) -> None:
-        """Add the tasks of the Celery app, if there is one. Raises SettingsError."""
-        if self.celery is not None and not self._registry.in_use:
-            load("receiver.celery.tasks:tasks_of", "celery")(self).add_new()
+        """Add the tasks of other frameworks, such as those of a Celery app. Raises SettingsError."""
+        if not self._registry.in_use:
+            for extension in EXTENSIONS:
+                extension.add_tasks(self)
 
     def _takes(self, capability: Capability) -> bool:
         return self._queues is None or self._queue_of.get(capability, DEFAULT_QUEUE) in self._queues

@@ -11,6 +11,7 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
 from orbit.terminal.lines import printable
+from receiver.app.extension import EXTENSIONS
 from receiver.setup.binding import unless_older
 from receiver.setup.subscribe import located, subscribe
 
@@ -43,7 +44,7 @@ async def subscribed(app: App, settings: ConsumeSettings) -> ConsumeSettings:
     needed = [
         *_ALWAYS,
         *([Permission.EVENTS_MANAGE] if first else []),
-        *([Permission.TASKS_CANCEL] if app.celery is not None else []),  # a retry cancels the task that it replaces
+        *(one for extension in EXTENSIONS for one in extension.permissions(app)),
         *([Permission.SCHEDULES_MANAGE] if any(task.schedule for task in app.tasks) else []),
     ]
     if lacking := [with_option(one) for one in needed if one not in granted]:

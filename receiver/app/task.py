@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
 
 from msgspec import UNSET
 
-from orbit.runtime.extras import load
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
 from receiver.app import exactly_once
@@ -107,8 +106,9 @@ class Task(Generic[T, R, F]):
         payload, options = self._checked(payload, options)
         key = key_for(self.name) if key is None else key
         row = by_payload(row_of(self.name, payload, key, options), key)
-        insert: TaskInsert = load("receiver.outbox.statement:statement_of")(row)
-        return insert
+        from receiver.outbox.statement import statement_of  # a process that submits with Django needs no SQLAlchemy
+
+        return statement_of(row)
 
     def result(self, key: str, session: Session | Connection | SyncTransaction | None = None) -> TaskResult[R] | None:
         """Read the state and the result of the task with this key from your own tables. Return None if it has no row.
@@ -181,7 +181,9 @@ class Task(Generic[T, R, F]):
         if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
             raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
         wanted = parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only
-        return execute(load("receiver.outbox.statement:PROGRESS"), wanted)
+        from receiver.outbox.statement import PROGRESS  # a process that reads with Django needs no SQLAlchemy
+
+        return execute(PROGRESS, wanted)
 
     @cached_property
     def _decode(self) -> Callable[[str], R]:

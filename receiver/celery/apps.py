@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 # `current_app` is only right in the thread that has made the app.
 from celery._state import _get_active_apps, get_current_worker_task
 
-from orbit.runtime.extras import load
 from orbit.runtime.settings import SettingsError
 from receiver.django.installed import is_configured
 
@@ -62,8 +61,19 @@ def app_of(celery: Any) -> App:
     """Return the App that runs the tasks of a Celery app. With Django, it is the project's. Raises SettingsError."""
     celery = getattr(celery, "_get_current_object", lambda: celery)()
     if celery not in _APPS:
-        app: App = load("receiver.django.project:app") if is_configured() else load("receiver.app.definition:App")()
+        app = _new_app()
         if app.celery is not None:
             raise SettingsError("broker_transport", "is set in several Celery apps; only one of a project can have it")
         app.celery, _APPS[celery] = celery, app
     return _APPS[celery]
+
+
+def _new_app() -> App:
+    """A process that only sends tasks needs no App, and one without Django cannot import the project's."""
+    if is_configured():
+        from receiver.django.project import app
+
+        return app
+    from receiver.app.definition import App
+
+    return App()

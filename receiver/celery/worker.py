@@ -26,6 +26,7 @@ from receiver.celery.messages import is_exactly_once
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
+    from receiver.app.extension import WorkOptions
 
 _log: Final = get_logger(__name__)
 
@@ -33,15 +34,16 @@ _log: Final = get_logger(__name__)
 class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     """Celery's worker without its parts. It reads the settings, and is the sender of signals.
 
-    The arguments are the command's options, which win. Raises InvalidConfiguration.
+    The command's options win over the settings. Raises InvalidConfiguration.
     """
 
     class Blueprint(bootsteps.Blueprint):  # type: ignore[misc]
         def apply(self, *_: object, **__: object) -> None:
             """Create no pool and no consumer."""
 
-    def __init__(self, app: App, concurrency: int | None, processes: bool | None) -> None:
+    def __init__(self, app: App, options: WorkOptions) -> None:
         celery, registry = app.celery, registry_of(app)
+        concurrency, processes = options.concurrency, options.processes
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
             raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
         if unknown := sorted(set(app.queues or ()) - app.queue_names):

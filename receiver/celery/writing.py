@@ -1,4 +1,7 @@
-"""Write a task in the transaction that its sender has open, or else commit it at once."""
+"""Write a task in the transaction that its sender has open, or else commit it at once.
+
+The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from orbit.runtime.extras import load
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -101,16 +103,21 @@ def _commit_at_once(celery: Any, message: Message) -> None:
         task = submission(celery, message)
     finally:
         ORIGIN.reset(token)
-    if is_configured():
-        commit, row = load("receiver.django.sending:send_alone"), _row_in_project(task)
-    else:
-        commit, row = load("receiver.outbox.alone:commit"), by_payload(row_of(*task), task.key)
     # In an empty context, because a result function may not write through another connection, and this one is meant.
-    Context().run(commit, row, OperationalError)
+    if is_configured():
+        from receiver.django.sending import send_alone
+
+        Context().run(send_alone, _row_in_project(task), OperationalError)
+    else:
+        from receiver.outbox.alone import commit
+
+        Context().run(commit, by_payload(row_of(*task), task.key), OperationalError)
 
 
 def _row_in_project(task: Submission) -> dict[str, Any]:
-    return by_payload(load("receiver.django.outbox:row_in_project")(*task), task.key)
+    from receiver.django.outbox import row_in_project
+
+    return by_payload(row_in_project(*task), task.key)
 
 
 def write(task: Submission) -> None:
@@ -119,16 +126,22 @@ def write(task: Submission) -> None:
     if call is not None and call.dbapi.on_loop and session is None:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if session is None and is_configured():
-        load("receiver.django.sending:send")(_row_in_project(task), OperationalError)
+        from receiver.django import sending
+
+        sending.send(_row_in_project(task), OperationalError)
         return
     row = by_payload(row_of(*task), task.key)
     if session is None and call is None:
-        load("receiver.outbox.alone:commit")(row, OperationalError)
+        from receiver.outbox.alone import commit
+
+        commit(row, OperationalError)
         return
-    result = (session or call.sync_transaction).execute(load("receiver.outbox.statement:statement_of")(row))  # type: ignore[union-attr]
+    from receiver.outbox.statement import statement_of
+
+    result = (session or call.sync_transaction).execute(statement_of(row))  # type: ignore[union-attr]
     # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
     # not name its connection.
     if call is None and hasattr(result, "connection"):
-        from receiver.celery import uncommitted  # noqa: PLC0415 - a sender with Django loads no SQLAlchemy
+        from receiver.celery import uncommitted  # a sender with Django loads no SQLAlchemy
 
         uncommitted.watch(session, result.connection, (task.options.get("labels") or {}).get("task", task.handler))

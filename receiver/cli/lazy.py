@@ -29,8 +29,10 @@ class LazyCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Import the work, prepare the process, and run it. Raises MissingExtra."""
         work = load(self.work, "receiver")
+        from receiver.commands.run import prepare
+
         module = work.__module__.rpartition(".")[2]
-        load("receiver.commands.run:prepare")(module, work.__name__, ctx.params.get("log_level"))
+        prepare(module, work.__name__, ctx.params.get("log_level"))
         # Parse again, because Django's settings can have added the variable of an option, such as RECEIVER_HTTP.
         with self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent) as again:
             again.params.pop("log_level", None)

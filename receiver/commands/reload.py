@@ -15,7 +15,7 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING, Final
 
-from orbit.runtime.extras import MissingExtra, load
+from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process.lifetime import SIGNALS, NewSignals, received
 from orbit.runtime.records import DETAILS_VARIABLE
@@ -79,15 +79,14 @@ class _Parent:
 def run_with_reload(stop_s: float) -> int:
     """Run children until a signal arrives, and return the exit code. Each may take `stop_s` seconds to stop."""
     try:
-        watch = load("watchfiles:watch", "reload")
+        with needing("reload"):
+            from watchfiles import PythonFilter, watch
     except MissingExtra as error:
         fail(f"--reload {error}", USAGE)
     os.environ.setdefault(DETAILS_VARIABLE, "1")
     logging.getLogger("watchfiles").setLevel(logging.ERROR)
     parent = _Parent()
-    changes = watch(
-        ".", watch_filter=load("watchfiles:PythonFilter")(), stop_event=parent, ignore_permission_denied=True
-    )
+    changes = watch(".", watch_filter=PythonFilter(), stop_event=parent, ignore_permission_denied=True)
     code = 0
     while not parent.is_set():
         parent.child = _Child()

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from orbit.runtime.extras import load
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
@@ -23,6 +22,7 @@ from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound
 from receiver.app.definition import App
+from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.errors import log_end
@@ -32,16 +32,17 @@ from receiver.commands.serving import page_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
 from receiver.django.installed import is_running
+from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE
-from receiver.handler.function import as_handler, is_handler_named
+from receiver.handler.function import is_handler_named
 from receiver.settings import load_consume, warn_of_exposure
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Mapping, Sequence
     from datetime import timedelta
 
     from orbit.runtime.monitor import Address
-    from receiver.celery.worker import Worker
+    from receiver.app.extension import Companion
     from receiver.consume.run import ServePage
     from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
@@ -79,11 +80,10 @@ def work(
     assert isinstance(app, App)
     if not app.handlers:
         fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
-    celery: Worker | None = None
     try:
         app.queues = queues or app.queues
-        if app.celery is not None:
-            celery = load("receiver.celery.worker:Worker")(app, concurrency, processes)
+        options = WorkOptions(concurrency, processes)
+        companions = [one for extension in EXTENSIONS if (one := extension.prepare_worker(app, options)) is not None]
         app.concurrency = concurrency or app.concurrency
         app.taken()
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
@@ -94,7 +94,7 @@ def work(
         settings = dataclasses.replace(settings, calls_at_once=app.concurrency)
     collect_less_often()
     warn_of_exposure(settings.dsn)
-    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, celery=celery)):
+    if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, companions=companions)):
         fail("stopped before the drain was complete", FAILURE)
 
 
@@ -129,7 +129,7 @@ async def _work(
     page: ServePage | None,
     *,
     requests: int | None,
-    celery: Worker | None,
+    companions: Sequence[Companion],
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely."""
     began = False
@@ -149,11 +149,11 @@ async def _work(
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
         monitor.stalled = stalled = lambda: app.health.stalled
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
-        async with (
-            nullcontext() if celery is None else celery.serving(shutdown),
-            working(app, settings, shutdown, drain_s),
-            systemd.watched(shutdown.drain, stalled=stalled),
-        ):
+        async with AsyncExitStack() as stack:
+            for companion in companions:
+                await stack.enter_async_context(companion.serving(shutdown))
+            await stack.enter_async_context(working(app, settings, shutdown, drain_s))
+            await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stalled))
             yield
 
     with shutdown_signals(_stop_s(drain_s), _late) as shutdown:

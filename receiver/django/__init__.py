@@ -13,6 +13,7 @@ sending       writes a task of Celery or of `django.tasks`, with or without `ato
 tasks         names the backend for `django.tasks`, and can be imported with any version of Django
 backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`
+task_extension  lets the App find their backend
 task_apis     tells `django.tasks` from its backport
 migrations/   the receiver's tables, which `tables` creates
 under_test    the same tables in Django's tests

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate, pre_migrate
 
-from orbit.runtime.extras import load
 from receiver.django.under_test import create_test_tables, empty_test_outbox
 from receiver.handler.current import AT_BEGIN, BEFORE_TASK
 
@@ -40,8 +39,12 @@ def _lend(call: CallScope, waiting: Sequence[CallScope]) -> Awaitable[None]:
 @cache
 def _lender() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
     """Change Django's connections at the first call of a handler, so that a web process keeps them as they are."""
-    return load("receiver.django.lending:install")()  # type: ignore[no-any-return]
+    from receiver.django.lending import install
+
+    return install()
 
 
 def _refuse_statements_in_atomic() -> None:
-    load("receiver.django.outbox:refuse_statements_in_atomic")()
+    from receiver.django.outbox import refuse_statements_in_atomic
+
+    refuse_statements_in_atomic()

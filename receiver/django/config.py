@@ -103,8 +103,11 @@ def from_running_django(
     if needs_handler and VARIABLE in found and not found[VARIABLE].strip():
         raise SettingsError(VARIABLE, "is empty; name your handler in Django's settings, or set it to None there")
     unnamed = needs_handler and not variables.get(VARIABLE) and not hasattr(settings, VARIABLE)
-    if unnamed and import_module(APP).app.handlers:
-        found[VARIABLE] = APP_NAME
+    if unnamed:
+        from receiver.django.project import app
+
+        if app.handlers:
+            found[VARIABLE] = APP_NAME
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
         return found | {DSN_VARIABLE: dsn_of(database)}

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import os
-import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import ENVIRONMENT_VARIABLE, settings
 
-from orbit.runtime.extras import load
-from orbit.runtime.settings import SettingsError
 from receiver.app.definition import App
 from receiver.app.options import app_defaults
 from receiver.django import outbox
@@ -52,27 +49,16 @@ class DjangoApp(App):
         return receiver_name()
 
     def discover(self) -> None:
-        """Import each tasks.py, and the backends of `django.tasks`. Raises SettingsError.
+        """Import each tasks.py, and add the tasks of other frameworks. Raises SettingsError.
 
         This waits until the app is used to run something, so that web servers and migrations do not pay for it.
         """
         if not self._discovered:
-            load("receiver.django.discovery:import_tasks")()
-            self._find_celery()
+            from receiver.django.discovery import discover
+
+            discover(self)
             self._discovered = True
         super().discover()
-
-    def _find_celery(self) -> None:
-        """A project imports its Celery app in its `__init__.py`, or in a module with tasks."""
-        if self.celery is None and "celery.app.base" in sys.modules:
-            for celery in load("receiver.celery.apps:celery_apps")():
-                load("receiver.celery.apps:app_of")(celery)
-        if self.celery is None and "receiver.celery" in str(getattr(settings, "CELERY_BROKER_TRANSPORT", "")):
-            raise SettingsError(
-                "CELERY_BROKER_TRANSPORT",
-                "is set, but no imported Celery app has it; name the app, as in RECEIVER_HANDLER = 'shop.celery:app',"
-                " and let it read Django's settings with namespace='CELERY'",
-            )
 
 
 app: Final = DjangoApp()

@@ -4,7 +4,6 @@ Celery and others import the module `tasks` of every installed app. So this one 
 Django, until somebody asks for `Backend`.
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 
@@ -24,4 +23,6 @@ else:
         """Import the backend when it is used. Raises ImportError without Django 6 or a recent backport."""
         if name != "Backend":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return import_module("receiver.django.backend").Backend
+        from receiver.django.backend import Backend
+
+        return Backend

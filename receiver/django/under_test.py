@@ -6,14 +6,15 @@ import sys
 
 from django.db import connections
 
-from orbit.runtime.extras import load
 from receiver.django.installed import alias, is_test_database
 
 
 def create_test_tables(using: str, **_: object) -> None:
     """Create the receiver's tables if tests run without migrations. Django then only creates the tables of models."""
     if is_under_test(using):
-        load("receiver.django.tables:create_unless_migrated")(using)
+        from receiver.django.tables import create_unless_migrated  # it loads SQLAlchemy
+
+        create_unless_migrated(using)
 
 
 def empty_test_outbox(using: str, **_: object) -> None:

@@ -3,6 +3,7 @@
 call          loads the handler, makes one call in a task of its own, and turns its errors into one failure
 router        a function for each type of task
 function      checks a function
+adapters      the handler that stands for a framework's object
 running       runs it on the event loop or in a thread
 current       the call to which the running code belongs
 origin        what a call is known by in a replay

@@ -33,10 +33,11 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.handler import running
+from receiver.handler.adapters import as_handler
 from receiver.handler.awaits import free_forgotten
 from receiver.handler.current import AT_BEGIN, CURRENT
 from receiver.handler.ending import tell
-from receiver.handler.function import Function, as_handler, unsuitable
+from receiver.handler.function import Function, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin

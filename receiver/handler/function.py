@@ -3,21 +3,13 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from typing import TYPE_CHECKING, Any
 
-from orbit.runtime.extras import load
 from orbit.sdk.usercode import functions
 from orbit.sdk.usercode.named import is_named
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-
-def as_handler(found: Any) -> Any:
-    """Return the App that runs the tasks of a Celery app, and anything else as it is. Raises SettingsError."""
-    base = sys.modules.get("celery.app.base")
-    return load("receiver.celery.apps:app_of")(found) if base and isinstance(found, base.Celery) else found
 
 
 def is_handler_named(handler: object, name: str) -> bool:

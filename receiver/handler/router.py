@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
-from orbit.runtime.extras import load
 from receiver.handler.function import Function, unsuitable
 from receiver.inbox.outcome import NoRoute as NoRoute  # noqa: PLC0414 - exported
 
@@ -70,11 +69,15 @@ class Router:
 
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
-        call = load("receiver.handler.transaction:call_of")(transaction)
+        # A process that only defines tasks needs neither SQLAlchemy nor a driver.
+        from receiver.handler.running import run
+        from receiver.handler.transaction import call_of
+
+        call = call_of(transaction)
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
-            await load("receiver.handler.running:run")(function, call, [event])
+            await run(function, call, [event])
 
     def _function_for(self, event: Event) -> Function | None:
         by_state = self._routes.get(event.handler or OTHERS, self._routes.get(OTHERS))

@@ -39,9 +39,9 @@ def parse_retention(text: str) -> Retention | Literal["off"]:
 
 def _duration(text: str) -> timedelta:
     # Most processes that read the settings have no command line, and need not load click.
-    from click import BadParameter  # noqa: PLC0415
+    from click import BadParameter
 
-    from orbit.terminal.durations import Duration  # noqa: PLC0415
+    from orbit.terminal.durations import Duration
 
     if re.search(r",\s*\d", text):  # a duration would take 7d,30d for 37 days
         raise SettingsError(RETENTION_VARIABLE, f"has two times without names; {_FORMS}")

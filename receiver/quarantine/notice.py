@@ -28,7 +28,7 @@ def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str
     if find_spec("celery") is None:
         _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
         return None
-    from receiver.celery import failures, messages  # noqa: PLC0415 - Celery is optional
+    from receiver.celery import failures, messages  # Celery is optional
 
     if end is None:
         end = failures.end_of(failures.Discarded(f"the result of task {event.task_id} was discarded"))

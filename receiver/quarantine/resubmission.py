@@ -41,7 +41,7 @@ def handler_for(app: App) -> OnResult:
             # As it was stored, because decoding can change a value, and a label says what null means.
             await tx.execute(task.statement(Raw(payload), labels=dict(event.labels)))
             return
-        from receiver.celery import messages  # noqa: PLC0415 - Celery is optional
+        from receiver.celery import messages  # Celery is optional
 
         made = messages.submission(app.celery, messages.message_in(payload))
         await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
@@ -67,7 +67,7 @@ async def waiting(app: App, quarantine: Quarantine) -> list[str]:
 def is_ready(app: App, event: Event) -> bool:
     """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
     if exactly_once.versions_in(event) == exactly_once.CELERY and app.celery is not None:
-        from receiver.celery import messages  # noqa: PLC0415 - Celery is optional
+        from receiver.celery import messages  # Celery is optional
 
         return messages.is_ordinary(app.celery, messages.message_in(exactly_once.payload_in(event)))
     task = _task_of(app, event)

@@ -26,7 +26,7 @@ from orbit.sdk.runner.threads import Threads
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
-from receiver.handler.function import as_handler
+from receiver.handler.adapters import as_handler
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S

@@ -93,7 +93,7 @@ async def chromium() -> AsyncIterator[Browser]:
         if os.environ.get("CI") == "true":
             pytest.fail(missing)
         pytest.skip(missing)
-    from playwright.async_api import async_playwright  # noqa: PLC0415 - slow, and most tests need no browser
+    from playwright.async_api import async_playwright  # slow, and most tests need no browser
 
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=path, args=list(OPTIONS))

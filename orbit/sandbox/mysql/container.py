@@ -35,9 +35,9 @@ def engine_version(environ: Mapping[str, str]) -> str:
     """Return the version of the Docker engine. Raises SandboxError if none answers."""
     # Imported here because these are slow, and only in the sandbox extra. docker has no type hints.
     try:
-        import docker  # type: ignore[import-untyped]  # noqa: PLC0415
-        from docker.errors import DockerException  # type: ignore[import-untyped]  # noqa: PLC0415
-        from testcontainers.core.docker_client import get_docker_host  # noqa: PLC0415
+        import docker  # type: ignore[import-untyped]
+        from docker.errors import DockerException  # type: ignore[import-untyped]
+        from testcontainers.core.docker_client import get_docker_host
     except ImportError as error:
         raise SandboxError("testcontainers (the sandbox extra) is not installed") from error
     address = environ.get("DOCKER_HOST") or get_docker_host() or _DEFAULT_ADDRESS
@@ -71,7 +71,7 @@ class MySQLContainer:
     """One MySQL container. Its port stays the same after a restart. Synchronous."""
 
     def __init__(self, image: str = IMAGE) -> None:
-        from testcontainers.core.container import DockerContainer  # noqa: PLC0415 - slow
+        from testcontainers.core.container import DockerContainer  # slow
 
         self._password = secrets.token_urlsafe(18)
         self._container = DockerContainer(image, env={"MYSQL_ROOT_PASSWORD": self._password})

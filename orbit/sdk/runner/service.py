@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from orbit.runtime.extras import load
 from orbit.sdk.runner.handlers import AnyHandler, register
 from orbit.sdk.runner.registry import Registry
 
@@ -145,8 +144,9 @@ class WorkerRunner:
 
     async def serve(self, client: OrbitClient, *, drain_s: float = DRAIN_S) -> RunnerCounts:
         """Call `run`. The first SIGTERM or SIGINT starts a drain, the second one a halt. Only in the main thread."""
-        counts: RunnerCounts = await load("orbit.sdk.runner.program:serve")(self, client, drain_s)
-        return counts
+        from orbit.sdk.runner.program import serve
+
+        return await serve(self, client, drain_s)
 
     def main(self, variables: Mapping[str, str] | None = None, *, drain_s: float = DRAIN_S) -> int:
         """Run as a whole program, with ORBIT_URL and ORBIT_CREDENTIALS_FILE, signal handlers, and logs on stderr.
@@ -155,15 +155,18 @@ class WorkerRunner:
         setting, and 1 otherwise. The process ends at most `drain_s` + 3 seconds after a signal, even if a handler
         blocks the event loop or its threads continue. But your own code after `main` is not interrupted.
         """
-        code: int = load("orbit.sdk.runner.program:Program")(self, self._registry.limits).main(variables, drain_s)
-        return code
+        from orbit.sdk.runner.program import Program
+
+        return Program(self, self._registry.limits).main(variables, drain_s)
 
 
 def worker_of(runner: WorkerRunner) -> Worker:
     """Return a runner's worker, which is built at the first call. If two threads build one, both get the first."""
     workers = runner._workers  # noqa: SLF001 - hidden from users only
     if not workers:
-        workers.append(load("orbit.sdk.runner.worker:Worker")(runner._registry))  # noqa: SLF001
+        from orbit.sdk.runner.worker import Worker  # a process that only defines tasks loads no HTTP client
+
+        workers.append(Worker(runner._registry))  # noqa: SLF001
     return workers[0]
 
 

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from orbit.protocol.embedded import Answer, Failed, Request
-from orbit.runtime.extras import MissingExtra, load
+from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.process.lifetime import FAILURE, SIGNALS, TimeLimit, exit_now, show_crashes
 from orbit.runtime.process.native import start_thread
@@ -42,11 +42,12 @@ def main() -> int:
 
     parent_left = _watch(link)
     try:
-        fulfil = load("orbit.server.run.embedded_node:fulfil", "embedded")
+        with needing("embedded"):
+            from orbit.server.run.embedded_node import fulfil
     except MissingExtra as error:
         answer(Failed(f"an embedded Orbit {error}", wrong_setting=True))
         return FAILURE
-    return int(fulfil(request, answer, parent_left))
+    return fulfil(request, answer, parent_left)
 
 
 def _watch(link: socket.socket) -> Future[None]:

@@ -22,10 +22,10 @@ def migrate(_apps: Any, editor: Any) -> None:
     if connection.alias != alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
         return
     # Django imports every migration for each `runserver` and each test run, which need none of this.
-    from receiver.django.config import from_running_django  # noqa: PLC0415
-    from receiver.embedded.child import EmbeddedFailed  # noqa: PLC0415
-    from receiver.embedded.install import install  # noqa: PLC0415
-    from receiver.settings import DSN_VARIABLE, WRONG  # noqa: PLC0415
+    from receiver.django.config import from_running_django
+    from receiver.embedded.child import EmbeddedFailed
+    from receiver.embedded.install import install
+    from receiver.settings import DSN_VARIABLE, WRONG
 
     # As for `manage.py receiver`, only Django's settings name the database.
     variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}

@@ -42,7 +42,7 @@ async def eventually(condition):
 
 
 async def store(handler, name, **options):
-    from receiver.testing import apply, make_event  # noqa: PLC0415 - other uses must work without this import
+    from receiver.testing import apply, make_event  # other uses must work without this import
 
     return await apply(handler, make_event(1, handler=name, **options), dsn=DSN, name="uses", timeout_s=DEADLINE_S)
 
@@ -222,7 +222,7 @@ async def a_handler_or_a_router_wraps_it():
 
 @USES.append
 def a_repeated_key_is_one_task_for_run_tasks():
-    from receiver.testing import run_tasks, run_tasks_sync  # noqa: PLC0415 - other uses must work without this import
+    from receiver.testing import run_tasks, run_tasks_sync  # other uses must work without this import
 
     app, task = with_task("tested", max_attempts=2)
     for _ in range(2):

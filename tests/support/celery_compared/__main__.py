@@ -29,8 +29,8 @@ def main():
     app = import_module(APP.partition(":")[0]).app
     app.set_default()
     if WITH_DJANGO:
-        import django  # noqa: PLC0415
-        from django.core.management import call_command  # noqa: PLC0415
+        import django
+        from django.core.management import call_command
 
         django.setup()
         call_command("migrate", verbosity=0)

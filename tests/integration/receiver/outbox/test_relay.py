@@ -200,7 +200,7 @@ async def test_a_result_chains_the_next_task_in_the_trace_of_the_first(applicati
     async def chain(transaction, event):
         await transaction.execute(outbox.task("ship", {}, key="second"))
 
-    from opentelemetry import trace  # noqa: PLC0415 - the fixture has set it up
+    from opentelemetry import trace  # the fixture has set it up
 
     with trace.get_tracer("test").start_as_current_span("order") as span:
         await application.commit("first")

@@ -286,7 +286,7 @@ async def test_a_peer_that_does_not_read_is_given_up_after_the_control_time() ->
     async def upgrade_then_stall(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         key = next(line.split(": ")[1] for line in head.split("\r\n") if line.lower().startswith("sec-websocket-key"))
-        from websockets.utils import accept_key  # noqa: PLC0415 - only here
+        from websockets.utils import accept_key  # only here
 
         writer.write(
             (

@@ -239,7 +239,7 @@ async def test_the_server_keeps_what_its_document_says(api: Api) -> None:
 
 async def fuzzed(api: Api) -> set[tuple[str, int]]:
     """Let requests for every operation be made up and their answers checked; which was answered with which status."""
-    from tests.support.platform.http_fuzz import Plan, Seen  # noqa: PLC0415 - slow, and only a long test needs it
+    from tests.support.platform.http_fuzz import Plan, Seen  # slow, and only a long test needs it
 
     task_id = (await api.submit()).json()["task"]["task_id"]
     subscription_id = (await api.subscribe(event_types=["task.cancelled", "task.submitted"])).json()["subscription_id"]

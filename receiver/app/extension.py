@@ -1,0 +1,64 @@
+"""The one way by which another framework's tasks reach an App. Celery and `django.tasks` use it; it is not for users.
+
+Every process that imports `receiver` loads the extensions. So each imports its framework only when it is in use.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from receiver.handler.adapters import ADAPTERS
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from contextlib import AbstractAsyncContextManager
+
+    from orbit.protocol.http.permissions import Permission
+    from orbit.runtime.shutdown import Shutdown
+    from receiver.app.definition import App
+
+
+class WorkOptions(NamedTuple):
+    """The options of `receiver work` that win over a framework's own settings. None means that one was not given."""
+
+    concurrency: int | None
+    processes: bool | None
+
+
+class Companion(Protocol):
+    """What a framework runs beside the worker of `receiver work`."""
+
+    def serving(self, shutdown: Shutdown) -> AbstractAsyncContextManager[None]:
+        """Return a context that lasts from the worker's start until the end of its drain."""
+
+
+class Extension:
+    """A framework. Its methods do nothing for an App that does not use it. They can raise SettingsError."""
+
+    def app_for(self, found: object) -> App | None:
+        """Return the App that stands for one of the framework's objects, or None for any other object."""
+
+    def before_discovery(self, project: App) -> None:
+        """Prepare a Django project's App, whose modules with tasks are about to be imported."""
+
+    def after_discovery(self, project: App) -> None:
+        """Join a Django project's App, whose modules with tasks are imported."""
+
+    def add_tasks(self, app: App) -> None:
+        """Give the App the tasks that the framework has got since the last call."""
+
+    def permissions(self, app: App) -> Collection[Permission]:
+        """Return what the credential of `receiver work` needs for the framework."""
+        return ()
+
+    def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
+        """Apply the framework's settings to the App's worker. Raises InvalidConfiguration."""
+
+
+EXTENSIONS: Final[list[Extension]] = []
+
+
+def register(extension: Extension) -> None:
+    """Let every App ask this extension."""
+    EXTENSIONS.append(extension)
+    ADAPTERS.append(extension.app_for)

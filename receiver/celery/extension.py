@@ -1,0 +1,69 @@
+"""Celery as an extension of App. A process that has not imported Celery does not import it here either."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from receiver.app.extension import Extension
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit.protocol.http.permissions import Permission
+    from receiver.app.definition import App
+    from receiver.app.extension import Companion, WorkOptions
+
+_APP_MODULE: Final = "celery.app.base"
+"""No Celery app can exist until this is imported."""
+
+
+class CeleryExtension(Extension):
+    """An App uses Celery if its attribute `celery` has a Celery app."""
+
+    def app_for(self, found: object) -> App | None:
+        """Return the App that runs the tasks of a Celery app."""
+        if _APP_MODULE not in sys.modules or not isinstance(found, sys.modules[_APP_MODULE].Celery):
+            return None
+        from receiver.celery.apps import app_of
+
+        return app_of(found)
+
+    def after_discovery(self, project: App) -> None:
+        """A project imports its Celery app in its `__init__.py`, or in a module with tasks."""
+        from orbit.runtime.settings import SettingsError
+        from receiver.django.installed import django_settings
+
+        if project.celery is None and _APP_MODULE in sys.modules:
+            from receiver.celery.apps import app_of, celery_apps
+
+            for celery in celery_apps():
+                app_of(celery)
+        is_wanted = "receiver.celery" in str(getattr(django_settings(), "CELERY_BROKER_TRANSPORT", ""))
+        if project.celery is None and is_wanted:
+            raise SettingsError(
+                "CELERY_BROKER_TRANSPORT",
+                "is set, but no imported Celery app has it; name the app, as in RECEIVER_HANDLER = 'shop.celery:app',"
+                " and let it read Django's settings with namespace='CELERY'",
+            )
+
+    def add_tasks(self, app: App) -> None:
+        """Add Celery's tasks, queues and result functions."""
+        if app.celery is not None:
+            from receiver.celery.tasks import tasks_of
+
+            tasks_of(app).add_new()
+
+    def permissions(self, app: App) -> Collection[Permission]:
+        """A retry cancels the task that it replaces."""
+        from orbit.protocol.http.permissions import Permission
+
+        return () if app.celery is None else (Permission.TASKS_CANCEL,)
+
+    def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
+        """Follow the settings of Celery's worker."""
+        if app.celery is None:
+            return None
+        from receiver.celery.worker import Worker
+
+        return Worker(app, options)

@@ -1,0 +1,31 @@
+"""`django.tasks` as an extension of App."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from receiver.app.extension import Extension
+
+if TYPE_CHECKING:
+    from receiver.app.definition import App
+
+
+class DjangoTasksExtension(Extension):
+    """A project uses `django.tasks` or its backport if it has the setting TASKS."""
+
+    def before_discovery(self, project: App) -> None:
+        """Make each backend in TASKS, because ours then adds its tasks to the App."""
+        from django.conf import settings
+        from django.core.exceptions import ImproperlyConfigured
+
+        from orbit.runtime.settings import SettingsError
+        from receiver.django.task_apis import default_api
+
+        if not hasattr(settings, "TASKS"):
+            return
+        try:
+            default_api().task_backends.all()
+        except (ImportError, ImproperlyConfigured) as error:
+            # Without Django 6 or a recent backport, a setting that does not name our backend is no concern of ours.
+            if isinstance(error, ImproperlyConfigured) or "receiver.django.tasks.Backend" in str(settings.TASKS):
+                raise SettingsError("TASKS", f"cannot be used: {error}") from None
