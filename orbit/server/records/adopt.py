@@ -10,12 +10,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import inspect
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn
 
 from orbit.server.records import fence
 from orbit.server.records.baseline import check_name
 from orbit.server.records.layout import EMBEDDED, PREFIX, VARIABLE, VERSION_TABLE
-from orbit.server.records.migrate import MigrationError, head_revision, migrating
+from orbit.server.records.migrate import TABLE_ACCESS_DENIED, MigrationError, head_revision, migrating
 from orbit.server.records.tables import credentials, metadata
 
 if TYPE_CHECKING:
@@ -48,8 +49,7 @@ def adopt(dsn: DSN) -> None:
                 _generate_columns(connection, table)
             connection.exec_driver_sql(_REVOKE_EMBEDDED_CREDENTIAL)
             connection.commit()
-            renames = ", ".join(f"{PREFIX}{name} TO {name}" for name in sorted(_SEPARATE))
-            connection.exec_driver_sql(f"RENAME TABLE {renames}")
+            _rename(connection)
         if present & _FENCE:
             connection.exec_driver_sql(f"DROP TABLE {', '.join(sorted(present & _FENCE))}")
 
@@ -76,6 +76,18 @@ def _check_copy(connection: Connection, present: frozenset[str]) -> None:
         raise MigrationError(f"the copy lacks {', '.join(missing)}; load a dump with all tables of the embedded Orbit")
     if found is None or not connection.exec_driver_sql(fence.READ.text).all():
         raise MigrationError("the dump was not loaded completely, or lacks the rows; load a complete one")
+
+
+def _rename(connection: Connection) -> None:
+    renames = ", ".join(f"{PREFIX}{name} TO {name}" for name in sorted(_SEPARATE))
+    try:
+        connection.exec_driver_sql(f"RENAME TABLE {renames}")
+    except DBAPIError as error:
+        if error.orig is None or error.orig.args[0] != TABLE_ACCESS_DENIED:
+            raise
+        raise MigrationError(
+            "to rename the tables, the account also needs DROP on this database; GRANT it, and run this again"
+        ) from None
 
 
 def _generate_columns(connection: Connection, table: Table) -> None:

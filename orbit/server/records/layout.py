@@ -7,13 +7,15 @@ the table from `tables` into the text: `f"SELECT … FROM {tasks}"`.
 from __future__ import annotations
 
 import os
+import sys
 from typing import Final
 
 VARIABLE: Final = "ORBIT_TABLES"
 _CHOSEN: Final = os.environ.get(VARIABLE) or "separate"
 if _CHOSEN not in {"separate", "embedded"}:
     # This happens during an import, where no command could catch an error and print it.
-    raise SystemExit(f"Error: {VARIABLE} must be 'separate' or 'embedded', not {_CHOSEN!r}")
+    sys.stderr.write(f"error: {VARIABLE}: must be 'separate' or 'embedded', not {_CHOSEN!r}\n")
+    raise SystemExit(2)
 
 EMBEDDED: Final = _CHOSEN == "embedded"
 PREFIX: Final = "orbit_"

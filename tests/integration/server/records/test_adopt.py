@@ -110,5 +110,17 @@ def test_anything_but_a_complete_copy_stays_as_it_is(mysql, copy, change, named)
     assert (shape(mysql, copy), dump(copy)) == before
 
 
+def test_an_account_without_drop_is_told_so_and_the_next_run_goes_on(mysql, copy, platform_dsn):
+    ask(mysql, copy, f"REVOKE DROP ON {copy.database}.* FROM {copy.user}")
+    refused = run_adopt(copy)
+    assert refused.exit_code == 1
+    assert "DROP" in refused.stderr
+
+    ask(mysql, copy, f"GRANT DROP ON {copy.database}.* TO {copy.user}")
+    adopt(copy)
+
+    assert shape(mysql, copy) == shape(mysql, platform_dsn)
+
+
 def test_it_is_refused_with_the_embedded_layout(copy):
     assert "ORBIT_TABLES" in embedded(copy, *ORBIT_ADMIN, "adopt", code=1).stderr

@@ -54,5 +54,5 @@ def test_an_unknown_layout_ends_the_process_with_one_line() -> None:
         check=False,
     )
     (line,) = ended.stderr.splitlines()
-    assert ended.returncode != 0
+    assert ended.returncode == 2
     assert all(word in line for word in (VARIABLE, "'embeded'", "'embedded'"))
