@@ -19,6 +19,7 @@ from tests.support.chaos.schedule import EVERY_S, FIRST_S
 from tests.support.database.dump import restore
 from tests.support.database.oceanbase import SENT
 from tests.support.database.seekdb import alone, seekdb
+from tests.support.platform.embedded_schema import ORBIT_ADMIN, embedded, own_database
 from tests.support.processes.waiting import eventually
 
 SPREAD = {
@@ -44,6 +45,12 @@ def rows(dsn, columns, table, rest=""):
     with admin_cursor(dsn) as cursor:
         cursor.execute(f"SELECT {columns} FROM information_schema.{table} WHERE table_schema = DATABASE() {rest}")
         return {row for row in cursor.fetchall() if row[0] != "alembic_version"}
+
+
+def test_an_embedded_orbit_is_refused_before_any_table_is_created(mysql):
+    with own_database(mysql) as dsn:
+        assert "run a separate Orbit" in embedded(dsn, *ORBIT_ADMIN, "migrate", code=1).stderr
+        assert rows(dsn, "table_name", "tables") == set()
 
 
 def test_an_interrupted_installation_ends_with_the_tables_of_the_queries_and_takes_later_revisions(
