@@ -11,6 +11,7 @@ import msgspec
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.patterns import in_words
+from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process.loop import run as run_loop
@@ -101,7 +102,7 @@ def operation_key(given: str | None) -> str:
 
 def say(text: str) -> None:
     """Print a message for the user on stderr."""
-    click.echo(text, err=True)
+    click.echo(as_typed(text), err=True)
 
 
 def fail(message: str, code: int = FAILURE) -> NoReturn:

@@ -229,7 +229,7 @@ async def _declare(
         reason = str(error)
     except HTTPError as error:
         if error.code == ErrorCode.STATE_CONFLICT and only == "create":
-            raise Failed(f"{name} exists with other options; to change it, use orbit schedule update {name}") from None
+            raise Failed(f"{name} exists with other options; to change it, run: orbit schedule update {name}") from None
         if error.code != ErrorCode.INVALID_ARGUMENT or error.message is None:
             raise
         reason = printable(in_words(error.message))

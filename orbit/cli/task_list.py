@@ -18,6 +18,7 @@ from orbit.cli.run import Failed, after_option, limit_option, run, say
 from orbit.cli.selection import TOO_OLD, Kind, Selection, selection_options, was_retried
 from orbit.cli.watch import TASK_FIRST
 from orbit.protocol.http.causes import has_place
+from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.examples import examples
@@ -176,7 +177,7 @@ async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[Ta
 
 
 def _members(group: TaskCause) -> Members:
-    given = members(group) | ({"command": word(_repair(group))} if group.open else {})
+    given = members(group) | ({"command": word(as_typed(_repair(group)))} if group.open else {})
     if "error_codes" in given:  # programs rely on the order of a line, and this member is newer than `command`
         given["error_codes"] = given.pop("error_codes")
     return given

@@ -18,6 +18,10 @@ RESTORED: Final = 3
 FENCE_TABLE: Final = "0_orbit_fence"
 """The first table that a dump brings back. So its name shows an embedded Orbit before any row can."""
 
+PAGE_PATH: Final = "/page/"
+METRICS_PATH: Final = "/metrics"
+"""Where the node answers its parent with its web pages and its metrics. Both need the parent's token."""
+
 
 class _Request(Struct, frozen=True, kw_only=True, tag=True):
     dsn_variable: str
@@ -37,6 +41,8 @@ class Serve(_Request, frozen=True, kw_only=True):
     listener: int
     token: str
     background: bool
+    program: str | None = None
+    """What the reader of the node's advice must type instead of `receiver`."""
 
     def __repr__(self) -> str:
         return "Serve(…)"

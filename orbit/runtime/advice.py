@@ -1,6 +1,7 @@
 """Write the commands in a message as its reader must type them.
 
-Messages name a command as `receiver status`. In a Django project, that form would lack the project's settings.
+Messages name a command as `receiver status` or `orbit task list`. In a Django project, that form would lack the
+project's settings.
 """
 
 from __future__ import annotations
@@ -12,12 +13,27 @@ COMMANDS: Final = (
     "bind|completion|consume|demo|dismiss|doctor|init|migrate|outbox|prune|quarantine|rebuild-view|replay|reprocess"
     "|show|status|tail|verify|work"
 )
-_COMMAND: Final = re.compile(rf"(^|[:.] |`|RECEIVER_NAME=\S+ )receiver(?= (?:{COMMANDS})\b)")
+ORBIT_COMMANDS: Final = "queue|schedule|sub|task"
+"""The commands of `orbit` that work with an embedded Orbit."""
+IN_DJANGO: Final = "python manage.py receiver"
+
+_BEFORE: Final = r"(^|[:.] |`|RECEIVER_NAME=\S+ )"
+_COMMAND: Final = re.compile(rf"{_BEFORE}receiver(?= (?:{COMMANDS})\b)")
+_ORBIT_COMMAND: Final = re.compile(rf"{_BEFORE}orbit(?= (?:{ORBIT_COMMANDS})\b)")
+_NAME_IN_PROGRAM: Final = re.compile(r"(?<= )receiver(?=$| '?--)")
+"""Only Django's options, such as --settings, can follow the name."""
 
 program: str | None = None
 """What to type instead of `receiver`. The code that finds Django's settings sets it."""
+embedded: bool = False
+"""Whether this process uses an embedded Orbit, which has no URL, proxy, credential or operator to send a reader to."""
 
 
 def as_typed(text: str) -> str:
     """Return one of this project's messages with its commands in the form that works here."""
-    return text if program is None else _COMMAND.sub(lambda found: f"{found[1]}{program}", text)
+    if program is None:
+        return text
+    if embedded:  # the commands for a separate Orbit often need another credential than the project has
+        orbit = _NAME_IN_PROGRAM.sub("orbit", program)
+        text = _ORBIT_COMMAND.sub(lambda found: f"{found[1]}{orbit}", text)
+    return _COMMAND.sub(lambda found: f"{found[1]}{program}", text)

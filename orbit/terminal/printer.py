@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import click
 import msgspec
 
+from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import Members, line, members, shown
 from orbit.terminal.options import json_option
@@ -67,4 +68,4 @@ class Printer:
             if rows:
                 write_lines(table(rows, shutil.get_terminal_size().columns, self._columns))
         if nothing and not rows and self.for_people:
-            click.echo(nothing, err=True)
+            click.echo(as_typed(nothing), err=True)

@@ -7,6 +7,7 @@ from typing import Any, Final, NoReturn
 
 from kombu.transport import virtual
 
+from orbit.runtime.advice import as_typed
 from receiver.celery import writing
 from receiver.celery.apps import sender_of
 from receiver.celery.messages import Message
@@ -39,7 +40,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             )
             return
         if self.typeof(exchange).type == "fanout":
-            raise NotOffered(_CONTROL)
+            raise NotOffered(as_typed(_CONTROL))
         if celery is None or name is None:
             raise NotOffered("the outbox only takes tasks, with task_protocol=2, of an app with this broker_transport")
         if exchange:
@@ -56,10 +57,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         return super().encode_body(body, "utf-8" if isinstance(body, str) else "base64")
 
     def basic_consume(self, *_: object, **__: object) -> NoReturn:
-        raise NotOffered(_CONSUMING)
+        raise NotOffered(as_typed(_CONSUMING))
 
     def _purge(self, *_: object, **__: object) -> NoReturn:
-        raise NotOffered(_COUNTING)
+        raise NotOffered(as_typed(_COUNTING))
 
     _get = basic_consume
     client = property(_purge)  # applications take Redis's client for the length of a queue

@@ -7,6 +7,7 @@ from typing import Final
 
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime import advice
 from orbit.runtime.extras import load
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import CannotListen
@@ -68,6 +69,8 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
         return f"{error} (the database in {variable})"
+    if advice.embedded and isinstance(error, HTTPError | SessionRefused | InvalidResponse | TransportError):
+        return f"{error.reason if isinstance(error, InvalidResponse) else error} (the embedded Orbit)"
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"

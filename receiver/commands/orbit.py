@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from orbit.runtime import advice
 from orbit.runtime.process.lifetime import received
 from receiver.django.installed import is_embedded as has_embedded_app
 from receiver.embedded.access import is_embedded, variables_for
@@ -46,6 +47,7 @@ def _variables(context: click.Context | None) -> Mapping[str, str]:
 def _start(context: click.Context) -> tuple[Node, str] | None:
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
+    advice.embedded = True
     is_service = context.command.name in SERVICES
     level = logging.getLevelName(logging.root.level) if is_service else "WARNING"
     node = Node(os.environ, background=is_service, log_level=level)

@@ -108,7 +108,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         if unstarted.capped:
             found["tasks_not_started_capped"] = True
         if unstarted.open:
-            found["tasks_not_started_command"] = unstarted.command
+            found["tasks_not_started_command"] = as_typed(unstarted.command)
     found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)

@@ -90,7 +90,7 @@ def from_running_django(
     """
     if not is_running():
         return {}
-    advice.program = advice.program or "python manage.py receiver"
+    advice.program = advice.program or advice.IN_DJANGO
     settings, database = django_settings(), _database()
     found = {
         name: _text(name, int(value) if isinstance(value, bool) else value)

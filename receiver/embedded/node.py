@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.embedded import RESTORED, Serve
 from orbit.protocol.json.values import Secret
+from orbit.runtime import advice
 from orbit.runtime.logs import get_logger
 from receiver.embedded.child import Child, EmbeddedFailed, GivenUp, close_in_forks
 from receiver.embedded.halt import halt
@@ -47,6 +48,7 @@ class Node:
             listener=self._listener.fileno(),
             token=self.token.reveal(),
             background=background,
+            program=advice.program,
         )
         self._stopping = threading.Event()
         self._changing = threading.Lock()

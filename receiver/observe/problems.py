@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.explanations import meaning
 from orbit.page.problem import Problem
 from orbit.page.words import span
+from orbit.runtime import advice as reader
 from orbit.terminal.shell import option
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
@@ -181,11 +182,16 @@ def _now(checks: Mapping[str, str | None], database: str | None) -> Iterator[Pro
             urgent=True,
         )
     if "orbit" in failed:
+        check = (
+            "Orbit's node is a child of this process, which starts it again if it ends. It needs the database."
+            if reader.embedded
+            else "Check that Orbit runs, and the proxy in front of it."
+        )
         yield Problem(
             source="receiver: orbit",
             title="There is no connection to Orbit",
-            advice="The receiver tries again by itself. The lines with “reconnecting” in its log have the reason. Check"
-            " that Orbit runs, and the proxy in front of it. No event is lost: Orbit keeps them.",
+            advice="The receiver tries again by itself. The lines with “reconnecting” in its log have the reason."
+            f" {check} No event is lost: Orbit keeps them.",
             section="ReceiverNotConnected",
             urgent=True,
         )
@@ -328,10 +334,10 @@ def _failing(backlog: Backlog, cause: str | None, *, repeated: bool) -> Problem:
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
-    manage = "a credential with the permission events:manage"
-    run = f"Then run this, with {manage} for the {expired:,} without attempts:" if expired else "Then run:"
+    manage = "" if reader.embedded else ", with a credential with the permission events:manage"
+    run = f"Then run this{manage} for the {expired:,} without attempts:" if expired and manage else "Then run:"
     if cause == DISCARDED:
-        title, advice = f"Orbit still has {results} that a person has discarded", f"Finish the discard, with {manage}:"
+        title, advice = f"Orbit still has {results} that a person has discarded", f"Finish the discard{manage}:"
         command = f"receiver quarantine discard --cause {DISCARDED}"
     elif cause is None:
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {run}"

@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime import advice
 from orbit.sdk import HTTPError, TransportError
 from receiver.inbox.schema import metadata
 
@@ -37,6 +38,8 @@ def for_problem(problem: Problem) -> str:
 
 def for_subscription(error: Exception) -> str:
     """Return what to do if the subscription cannot be read, or is not suitable."""
+    if advice.embedded and isinstance(error, HTTPError | TransportError):
+        return "unset ORBIT_SUBSCRIPTION_ID if it is set; otherwise check the database, and the node's log on stderr"
     if isinstance(error, HTTPError) and error.code in _CREDENTIALS:
         return _CREDENTIALS[ErrorCode(error.code)]
     if isinstance(error, TransportError):

@@ -19,6 +19,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.protocol.embedded import RESTORED, Done, Failed, Migrate
 from orbit.protocol.json.values import Secret
+from orbit.runtime import advice
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.process.lifetime import FAILURE, exit_now
 from orbit.runtime.process.loop import run
@@ -56,6 +57,7 @@ def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Futu
         if isinstance(request, Migrate):
             answer(Done(_migrate(dsn, check=request.check)))
         else:
+            advice.program, advice.embedded = request.program, True
             collect_less_often()
             run(_serve(dsn, request, answer, parent_left), new_loop=uvloop.new_event_loop)
     except (SettingsError, InvalidDSN) as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 
+from orbit.runtime import advice
 from receiver.django.installed import APP, EMBEDDED_APP
 
 
@@ -19,3 +20,4 @@ class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         """Raise ImproperlyConfigured without the app that has the outbox and the commands."""
         if not self.apps.is_installed(APP):
             raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{APP}" in INSTALLED_APPS')
+        advice.program, advice.embedded = advice.program or advice.IN_DJANGO, True

@@ -23,3 +23,21 @@ def test_all_commands_are_known():
 def test_only_commands_change_and_only_once(monkeypatch, text, typed):
     monkeypatch.setattr(advice, "program", "X receiver")
     assert advice.as_typed(advice.as_typed(text)) == typed
+
+
+@pytest.mark.parametrize(
+    ("program", "orbit"),
+    [
+        ("python manage.py receiver", "python manage.py orbit"),
+        ("python -m receiver receiver --settings=receiver", "python -m receiver orbit --settings=receiver"),
+        ("./manage receiver '--pythonpath=my apps'", "./manage orbit '--pythonpath=my apps'"),
+        ("DJANGO_SETTINGS_MODULE=receiver receiver", "DJANGO_SETTINGS_MODULE=receiver orbit"),
+        (None, "orbit"),
+    ],
+)
+def test_the_commands_of_an_embedded_orbit_start_like_those_of_the_receiver(monkeypatch, program, orbit):
+    text = "the orbit task has failed; run: orbit task retry 7"
+    monkeypatch.setattr(advice, "program", program)
+    assert advice.as_typed(text) == text
+    monkeypatch.setattr(advice, "embedded", True)
+    assert advice.as_typed(advice.as_typed(text)) == f"the orbit task has failed; run: {orbit} task retry 7"

@@ -1,0 +1,50 @@
+"""No advice sends the user of an embedded Orbit to something that only a separate one has."""
+
+import re
+from collections import Counter
+
+import pytest
+
+from orbit.runtime import advice
+from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
+from receiver.commands.errors import sentence
+from receiver.observe.backlog import DISCARDED, Backlog
+from receiver.observe.problems import problems
+from receiver.setup.advice import for_subscription
+
+OF_SEPARATE = re.compile(r"orbit-admin|ORBIT_URL|ORBIT_TOKEN|prox(y|ies)|operator|credential")
+ERRORS = [
+    TransportError("no answer in time", outcome_unknown=True),
+    InvalidResponse("it is not strict JSON", outcome_unknown=True),
+    HTTPError(401, "UNAUTHENTICATED"),
+    HTTPError(404, "NOT_FOUND"),
+    HTTPError(503, "UNAVAILABLE"),
+]
+
+
+def about_error(error):
+    return f"{sentence(error)} {for_subscription(error)}"
+
+
+def about_failures(cause):
+    failed = Counter({cause: 1})
+    backlog = Backlog(True, 64, dict.fromkeys(DeliveryState, 1), 0, 0, [], failed, failed)
+    return problems({}, None, backlog, "subscription")[0].todo
+
+
+def about_checks(checks):
+    return problems(checks, None, "no answer", "subscription")[0].todo
+
+
+@pytest.mark.parametrize(
+    ("tell", "what"),
+    [
+        *((about_error, error) for error in ERRORS),
+        *((about_failures, cause) for cause in (None, DISCARDED, "invalid")),
+        (about_checks, {"orbit": "not connected"}),
+    ],
+)
+def test_only_the_user_of_a_separate_orbit_reads_of_its_parts(monkeypatch, tell, what):
+    assert OF_SEPARATE.search(tell(what))
+    monkeypatch.setattr(advice, "embedded", True)
+    assert not OF_SEPARATE.search(tell(what))
