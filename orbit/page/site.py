@@ -12,6 +12,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from http import HTTPStatus
 from importlib import resources
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
@@ -60,16 +61,18 @@ class Content(NamedTuple):
     status: HTTPStatus = HTTPStatus.OK
 
 
-View: TypeAlias = Callable[["Request"], Awaitable[Content]]
-"""Reads what a page shows. It must limit its own time, and turn outages into content."""
+View: TypeAlias = Callable[["Request"], Awaitable[Content | Page]]
+"""Reads what a page shows, or has a finished answer. It must limit its own time, and turn outages into content."""
 
 
 class Site:
-    """The pages of one program. `package` has a folder `templates`, and `views` has a function for each path."""
+    """The pages of one program. `package` has a folder `templates`, and `views` has a function for each path.
 
-    def __init__(self, package: str, views: Mapping[str, View], access: Access) -> None:
+    With an `embedded` Orbit, the receiver's pages and the node's are at one address, and link to each other.
+    """
+
+    def __init__(self, package: str, views: Mapping[str, View], *, embedded: bool = False) -> None:
         self._views = views
-        self._access = access
         self._templates = Environment(
             loader=ChoiceLoader([PackageLoader(package), PackageLoader("orbit.page")]),
             autoescape=True,
@@ -79,6 +82,7 @@ class Site:
             lstrip_blocks=True,
         )
         self._templates.filters |= words.FILTERS
+        self._templates.globals |= {"embedded": embedded, "root": "", "side": "results"}
         files = resources.files("orbit.page") / "static"
         self._static = {
             f"/{name}": Page(HTTPStatus.OK, kind, (files / name).read_bytes(), HEADERS)
@@ -88,19 +92,23 @@ class Site:
         self._rest_until = -math.inf
 
     @asynccontextmanager
-    async def served(self) -> AsyncIterator[Address]:
-        """Answer requests inside this context. Yields the address with its real port. Raises CannotListen."""
-        async with answering(self._access.address, self.answer) as bound:
+    async def served(self, access: Access) -> AsyncIterator[Address]:
+        """Answer those who have `access` inside this context. Yields the address with its port. Raises CannotListen."""
+
+        async def guarded(request: Request) -> Page:
+            return access.refusal(request) or await self.answer(request)
+
+        async with answering(access.address, guarded) as bound:
             yield bound
 
     async def answer(self, request: Request) -> Page:
-        """Answer one request. Safe to cancel."""
-        if refusal := self._access.refusal(request):
-            return refusal
+        """Answer one request of somebody who may see the pages. Safe to cancel."""
         if request.path in self._static:
             return self._static[request.path]
         view = self._views.get(request.path)
         found = Content("missing.html", {}, HTTPStatus.NOT_FOUND) if view is None else await view(request)
+        if isinstance(found, Page):
+            return replace(found, headers={**found.headers, **HEADERS})
         return Page(found.status, "text/html; charset=utf-8", await self._render(found), HEADERS)
 
     async def _render(self, content: Content) -> bytes:

@@ -37,10 +37,10 @@ class _Given(Collector):
         return self._metrics
 
 
-def page(metrics: Iterable[Metric]) -> Page:
-    """Return the page with these metrics and those of the process."""
+def page(metrics: Iterable[Metric], *, of_process: bool = True) -> Page:
+    """Return the page with these metrics, and by default those of the process."""
     registry = CollectorRegistry()
-    registry.register(_Given([*metrics, *_PROCESS.collect()]))
+    registry.register(_Given([*metrics, *(_PROCESS.collect() if of_process else ())]))
     return Page(HTTPStatus.OK, CONTENT_TYPE_LATEST, generate_latest(registry))
 
 

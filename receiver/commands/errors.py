@@ -69,8 +69,13 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
         return f"{error} (the database in {variable})"
-    if advice.embedded and isinstance(error, HTTPError | SessionRefused | InvalidResponse | TransportError):
-        return f"{error.reason if isinstance(error, InvalidResponse) else error} (the embedded Orbit)"
+    if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
+        return f"{error} (the embedded Orbit)"
+    return _with_settings_of_orbit(error)
+
+
+def _with_settings_of_orbit(error: Exception) -> str:
+    """Return the message. For an error of a separate Orbit, add which setting to check."""
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"

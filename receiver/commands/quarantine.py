@@ -195,6 +195,9 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         say(f"the result of delivery {one} is already stored, and a discard does not undo that")
     if cause is not None:
         write_lines(f"discarded={len(known)}")
+    elif not remains:  # on stderr, because scripts know this form of the command without any output
+        for one in _with(State.DISCARDED, states):
+            say(f"the result of delivery {one} is discarded")
     if remains and not strict:
         say(remains)
     if problems := [*map(_unknown, set(delivery_ids) - known), *([remains] if remains and strict else [])]:

@@ -75,7 +75,7 @@ async def show_task(
         found |= damage("event", last[0].event, is_object=True)
     if view.result is not None:
         found |= document("result", view.result)
-    if failed:
+    if failed := [one for one in failed if not one.waits_for_retry]:
         found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
     if sent is not None and sent.state != Sending.SUBMITTED:  # the result is that of an earlier task with the key
         say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
@@ -145,7 +145,8 @@ async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> lis
     failed = failed or await ask_orbit(asking, "it is not known whether Orbit has a failed result of this task") or []
     for result in failed:
         names = {name: word(value) for name, value in result._asdict().items() if value}
-        say(f"a result has failed and is not stored: {line(names, as_json=False)}")
+        fate = "waits for the retry that its function has asked for," if result.waits_for_retry else "has failed"
+        say(f"a result {fate} and is not stored: {line(names, as_json=False)}")
     return failed
 
 

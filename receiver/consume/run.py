@@ -29,6 +29,7 @@ from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.observe.mistakes import note_handler, record
 from receiver.observe.monitor import Monitor
+from receiver.observe.node import NodeReader
 from receiver.observe.tally import Tally
 from receiver.outbox.commits import CommitWatch
 from receiver.outbox.relay import Relay
@@ -163,6 +164,7 @@ async def consume(
             tally=tally,
             mistakes=settings.mistakes,
             draining=shutdown.drain,
+            node=NodeReader(settings) if settings.embedded else None,
         )
         stack.push_async_callback(monitor.close)
         if http is not None:

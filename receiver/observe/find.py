@@ -8,6 +8,7 @@ import msgspec
 
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
+from receiver.inbox.attempts import RETRYING
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.queries import TooLarge
 from receiver.restore.deliveries import frozen, tried_deliveries
@@ -36,6 +37,11 @@ class FailedResult(NamedTuple):
     key: str | None
     handler: str | None
     cause: str
+
+    @property
+    def waits_for_retry(self) -> bool:
+        """Whether its function has asked for another try, as an `exactly_once` task can. That is no failure."""
+        return self.cause == RETRYING
 
 
 class Told(msgspec.Struct):

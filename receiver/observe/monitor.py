@@ -5,6 +5,8 @@ docs/reference/metrics.md explains each metric and each check.
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
 from importlib.metadata import version
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
@@ -18,7 +20,6 @@ from receiver.inbox.outcome import Outcome
 from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from receiver.handler.mistakes import Mistakes
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
+    from receiver.observe.node import NodeReader
     from receiver.observe.tally import Tally
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import Keeper
@@ -70,7 +72,10 @@ class Monitor:
         draining: asyncio.Event,
         loss: LossWatch,
         relay: Relay,
+        node: NodeReader | None = None,
     ) -> None:
+        self.node = node
+        """The node of an embedded Orbit."""
         self.consumer = consumer
         self._store = store
         self._quarantine = quarantine
@@ -129,7 +134,13 @@ class Monitor:
         return health(await self.checks())
 
     async def metrics(self) -> Page:
-        """Answer with the current values."""
+        """Answer with the current values, and with those of an embedded node while it answers."""
+        if self.node is None:
+            return await self._own_metrics()
+        own, of_node = await asyncio.gather(self._own_metrics(), self.node.metrics())
+        return replace(own, body=own.body + (of_node or b""))
+
+    async def _own_metrics(self) -> Page:
         if self.health.in_doubt:
             await self._database.get()
         waiting = await self.quarantined()

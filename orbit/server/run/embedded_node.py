@@ -28,6 +28,7 @@ from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, check_schema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
+from orbit.server.run.embedded_monitor import ForParent
 from orbit.server.run.fence import Fence, refuse_load, wait_for_load
 from orbit.server.run.lease import limits_for
 from orbit.server.run.serve import server
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from orbit.protocol.embedded import Answer, Request, Serve
 
 LANES: Final = 3
-"""With as many lanes for reading and one for the lookout, the node has seven connections to the database."""
+"""With as many lanes for reading and one for the lookout, the node has seven connections. Its page adds one."""
 CLIENTS: Final = 500
 """Only the parent has the token, and it needs far fewer connections."""
 
@@ -94,7 +95,8 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
         await check_schema(pool)
         queue_id = await pool.read(embedded.queue_id, budget_s=limits.transaction_s)
         platform = Platform(pool=pool, wake=Wake(), limits=limits, parent_token=Secret(request.token))
-        node = server(create_app(platform, background=request.background), limits, lambda _: answer(Done(queue_id)))
+        app = create_app(platform, background=request.background)
+        node = server(app, limits, lambda _: answer(Done(queue_id)))
 
         def stop(_: object) -> None:
             platform.draining.set()
@@ -102,5 +104,5 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
         with socket.socket(fileno=request.listener) as listening:
-            async with fence.raising(pool) if request.background else nullcontext():
+            async with ForParent(app, dsn), fence.raising(pool) if request.background else nullcontext():
                 await node.serve(sockets=[listening])

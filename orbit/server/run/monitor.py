@@ -73,14 +73,14 @@ class Monitor:
         """Return what waits in the database, at most ten seconds old, or None in an outage."""
         return await self._depths.get()
 
-    async def metrics(self) -> Page:
+    async def metrics(self, *, of_process: bool = True) -> Page:
         """Answer with the current values. Those of the database are missing in an outage."""
         depths = await self.depths()
         shared = [] if depths is None else _shared(depths)
         up = metrics.gauge(
             "orbit_database_up", "1 if the database answered the last questions in time.", depths is not None
         )
-        return metrics.page([*self._own(), up, *shared])
+        return metrics.page([*self._own(), up, *shared], of_process=of_process)
 
     async def _ask(self) -> Depths | None:
         try:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit.server.services.access import Caller, authenticate, unauthenticated
+from orbit.protocol.json.values import Secret
+from orbit.server.services.access import Caller, authenticate
 
 if TYPE_CHECKING:
     from starlette.datastructures import Headers
@@ -14,8 +15,16 @@ if TYPE_CHECKING:
 
 async def caller_of(headers: Headers, platform: Platform) -> Caller:
     """Authenticate a request or a WebSocket by its headers. Raises ApiError UNAUTHENTICATED. Safe to cancel."""
+    return await authenticate(platform.reads, _bearer(headers), platform.parent_token)
+
+
+def is_parent(headers: Headers, platform: Platform) -> bool:
+    """Return whether a request has the token of an embedded node's parent. This works without the database."""
+    return platform.parent_token is not None and platform.parent_token.matches(Secret(_bearer(headers)).digest())
+
+
+def _bearer(headers: Headers) -> str:
+    """Return the token, or an empty text."""
     given = headers.getlist("authorization")
     scheme, _, token = (given[0] if len(given) == 1 else "").partition(" ")
-    if scheme.lower() != "bearer":
-        raise unauthenticated()
-    return await authenticate(platform.reads, token.strip(" "), platform.parent_token)
+    return token.strip(" ") if scheme.lower() == "bearer" else ""

@@ -1,4 +1,4 @@
-"""The pages: an overview, older events, and everything about one id."""
+"""The pages: an overview, older events, and everything about one id. Those of an embedded Orbit are below tasks/."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from urllib.parse import urlencode
 
 from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
@@ -17,26 +18,31 @@ from orbit.page.site import Content, Site
 from orbit.page.words import moment
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_id, parse_time
+from orbit.runtime.monitor import Page, plain
 from orbit.terminal.shell import option
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.queries import TooLarge
-from receiver.observe.find import Told, by_key, failed_in_orbit, told_by
+from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by
 from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator
 
     from orbit.page.access import Access
+    from orbit.page.site import View
     from orbit.runtime.monitor import Address, Request
     from orbit.sdk import OrbitClient
     from receiver.inbox.queries import StoredEvent
     from receiver.observe.monitor import Monitor
+    from receiver.observe.node import NodeReader
     from receiver.observe.tally import Periods, Tally
     from receiver.settings import ConsumeSettings
 
 PAGE: Final = 50
+
+T = TypeVar("T")
 
 
 class Row(NamedTuple):
@@ -53,7 +59,7 @@ async def page(
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
     facts = Facts(settings, client, monitor)
     try:
-        async with Pages(facts, client).site(access).served() as bound:
+        async with Pages(facts, client).site().served(access) as bound:
             yield bound
     finally:
         await facts.close()
@@ -65,13 +71,24 @@ class Pages:
     def __init__(self, facts: Facts, client: OrbitClient) -> None:
         self._client = client
         self._facts = facts
+        self._node = facts.monitor.node
 
-    def site(self, access: Access) -> Site:
+    def site(self) -> Site:
         """Return the site with all pages."""
-        searches = {"/events": partial(self._search, self.events), "/find": partial(self._search, self.find)}
-        return Site("receiver.observe.page", {"/": self.overview, **searches}, access)
+        views: dict[str, View] = {
+            "/": self.overview,
+            "/events": partial(self._search, self.events),
+            "/find": partial(self._search, self.find),
+        }
+        if self._node is not None:
+            views["/tasks"] = _to_tasks
+            views |= {f"/tasks/{path}": partial(self._of_node, self._node, path) for path in ("", "find")}
+        return Site("receiver.observe.page", views, embedded=self._node is not None)
 
-    async def _search(self, show: Callable[[Request], Awaitable[Content]], request: Request) -> Content:
+    async def _of_node(self, node: NodeReader, path: str, request: Request) -> Content | Page:
+        return await node.page(path, request.query) or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
+
+    async def _search(self, show: View, request: Request) -> Content | Page:
         try:
             return await show(request)
         except InvalidValue as error:
@@ -135,8 +152,11 @@ class Pages:
         rows = [_row(one) for one in found[:PAGE]]
         return self._content("events.html", events=rows, more=len(found) > PAGE, before=moment(at))
 
-    async def find(self, request: Request) -> Content:
-        """Show the task and the event with an id or a key. With `text`, also the result and the stored text."""
+    async def find(self, request: Request) -> Content | Page:
+        """Show the task and the event with an id or a key. With `text`, also the result and the stored text.
+
+        If only the embedded Orbit knows it, as for a task that waits or runs, go to its page, unless `only` is given.
+        """
         queries = self._facts.queries
         key, as_id = parse_search(request.query.get("id", ""))
         wanted = as_id or key
@@ -146,13 +166,18 @@ class Pages:
             last = [] if view is None else await queries.events([view.last_event_id])
             unsent = await self._facts.outbox.keyed(key)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
-        asking = partial(failed_in_orbit, self._client, self._facts.settings.subscription_id, as_id, key)
-        failed = [] if refused or event else await answer_of(asking(), FIND_S)
+        none: list[FailedResult] = []
+        failed, has_task = await asyncio.gather(
+            _known(none) if refused or event else self._failed(as_id, key),
+            _known(None) if view or event or keyed else self._has_task(key),
+        )
         if keyed:
             return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed, outbox=unsent)
+        if has_task and not (refused or failed or "only" in request.query):
+            return _see_other(f"tasks/find?{urlencode({'id': key})}")
         return self._content(
             "found.html",
-            HTTPStatus.OK if view or event or unsent else HTTPStatus.NOT_FOUND,
+            HTTPStatus.OK if view or event or unsent or has_task else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
             about=told_by(last[0]) if last else Told(),
@@ -163,7 +188,17 @@ class Pages:
             refused=refused,
             failed=failed,
             outbox=unsent,
+            has_task=has_task,
         )
+
+    async def _failed(self, task_id: str | None, key: str) -> list[FailedResult] | str:
+        subscription_id = self._facts.settings.subscription_id
+        return await answer_of(failed_in_orbit(self._client, subscription_id, task_id, key), FIND_S)
+
+    async def _has_task(self, key: str) -> bool | None:
+        """Return whether the embedded Orbit has a page for an id or a key, or None if that is not known."""
+        page = None if self._node is None else await self._node.page("find", {"id": key}, FIND_S)
+        return None if page is None else page.status is HTTPStatus.OK
 
     async def _keyed(self, key: str, *, optional: bool) -> list[Row]:
         try:
@@ -180,6 +215,19 @@ class Pages:
 def position(event: StoredEvent) -> str:
     """Return the place of an event in the list, for the link to older ones."""
     return f"at={format_time(event.accepted_at)}&id={event.event_id}"
+
+
+async def _known(answer: T) -> T:
+    return answer
+
+
+async def _to_tasks(_: Request) -> Page:
+    return _see_other("tasks/")
+
+
+def _see_other(location: str) -> Page:
+    """Like the links, `location` is relative, so that a proxy can serve the pages below any path."""
+    return plain(HTTPStatus.SEE_OTHER, {"Location": location})
 
 
 def _row(stored: StoredEvent) -> Row:

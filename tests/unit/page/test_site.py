@@ -6,6 +6,7 @@ import math
 import re
 import time
 
+import httpx
 import pytest
 
 from orbit.page.access import Access
@@ -21,7 +22,7 @@ async def missing(_: Request) -> Content:
 
 
 def a_site() -> Site:
-    return Site("orbit.page", {"/": missing}, Access(Address("127.0.0.1", 0), None))
+    return Site("orbit.page", {"/": missing})
 
 
 async def test_a_browser_may_load_nothing_from_other_hosts() -> None:
@@ -33,7 +34,13 @@ async def test_a_browser_may_load_nothing_from_other_hosts() -> None:
         assert "unsafe" not in page.headers["Content-Security-Policy"]
         assert page.headers["X-Content-Type-Options"] == "nosniff"
     assert (await site.answer(Request("/../access.py", {}, HERE.headers))).status == 404
-    assert (await site.answer(Request("/", {}, {"host": "evil.example"}))).status == 421
+
+
+async def test_every_path_is_refused_to_somebody_without_access() -> None:
+    async with a_site().served(Access(Address("127.0.0.1", 0), None)) as bound, httpx.AsyncClient() as client:
+        for path, status in (("/", 200), ("/page.css", 200), ("/other", 404)):
+            assert (await client.get(f"http://{bound}{path}")).status_code == status
+            assert (await client.get(f"http://{bound}{path}", headers={"Host": "evil.example"})).status_code == 421
 
 
 @pytest.mark.parametrize("took_s", [0.001, 0.05, 0.9])

@@ -73,7 +73,7 @@ async def page(
     lanes = LanePool(dsn, 2, name="page", hosts=platform.pool.hosts)
     pages = Pages(platform, lanes, depths)
     try:
-        async with pages.site(access).served() as bound:
+        async with pages.site().served(access) as bound:
             yield bound
     finally:
         await pages.close()
@@ -93,9 +93,9 @@ class Pages:
         """End a question to the database that is under way."""
         await self._figures.close()
 
-    def site(self, access: Access) -> Site:
+    def site(self, *, embedded: bool = False) -> Site:
         """Return the site with all pages."""
-        return Site("orbit.server.web.pages", {"/": self.overview, "/find": self.find}, access)
+        return Site("orbit.server.web.pages", {"/": self.overview, "/find": self.find}, embedded=embedded)
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what has ended, and what waits in all queues."""

@@ -185,7 +185,9 @@ async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "order-3", "order-4", "order-5", "order-6", "other-1")
     both, without_row, denied, away, in_orbit, wanted, _ = failed.values()
     await shop.tables.sql("DELETE FROM receiver_quarantine WHERE delivery_id = %s", without_row)
-    assert (await shop.run(f"quarantine discard {both} {without_row}"))[:3] == (0, "", [])
+    answer = await shop.run(f"quarantine discard {both} {without_row}")
+    assert answer[:2] == (0, "")
+    assert [sum(one in line for line in answer.said) for one in (both, without_row)] == [1, 1]
     assert (await shop.api.http.post(f"/v1/deliveries/{in_orbit}/discard")).status_code == 200
     (cause,) = (one for one in (await shop.status())["failing_by_cause"] if "ValueError" in one)
     assert (await shop.run(f"quarantine discard --cause {shlex.quote(cause)}")).out == "discarded=1\n"

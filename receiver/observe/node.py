@@ -1,0 +1,72 @@
+"""Fetch the web pages and the metrics of this process's embedded node."""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlencode, urlsplit
+
+import h11
+
+from orbit.protocol.embedded import METRICS_PATH, PAGE_PATH
+from orbit.runtime.monitor import EXCHANGE_S, Page
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.settings import Settings
+
+ANSWER_S: Final = EXCHANGE_S - 0.5
+"""Long enough for the node to give up on a silent database, and short enough to still answer the visitor."""
+
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+class NodeReader:
+    """Asks with the node's token. The methods return None if the node does not answer, and are safe to cancel.
+
+    While the node is started again, a request waits for it, because this process keeps its socket open.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._url = urlsplit(settings.url)
+        self._token = settings.credentials.token
+
+    async def page(self, path: str, query: Mapping[str, str], within_s: float | None = None) -> Page | None:
+        """Return a web page. `path` has no slash at its beginning."""
+        return await self._get(f"{PAGE_PATH}{path}?{urlencode(query)}", within_s or ANSWER_S)
+
+    async def metrics(self) -> bytes | None:
+        """Return the metrics as text, without those that every process has."""
+        answer = await self._get(METRICS_PATH, ANSWER_S)
+        return answer.body if answer is not None and answer.status is HTTPStatus.OK else None
+
+    async def _get(self, target: str, within_s: float) -> Page | None:
+        headers = {"Host": self._url.netloc, "Authorization": f"Bearer {self._token.reveal()}", "Connection": "close"}
+        http = h11.Connection(h11.CLIENT)
+        request = http.send(h11.Request(method="GET", target=target, headers=list(headers.items())))
+        try:
+            async with asyncio.timeout(within_s):
+                reader, writer = await asyncio.open_connection(self._url.hostname, self._url.port)
+                try:
+                    writer.write(request)
+                    return await _read_answer(http, reader)
+                finally:
+                    writer.transport.abort()
+        except (OSError, h11.RemoteProtocolError):  # a TimeoutError is an OSError
+            return None
+
+
+async def _read_answer(http: h11.Connection, reader: asyncio.StreamReader) -> Page:
+    """Raises h11.RemoteProtocolError if the connection ends before the answer does."""
+    status, content_type, body = HTTPStatus.BAD_GATEWAY, "text/plain", bytearray()
+    while not isinstance(event := http.next_event(), h11.EndOfMessage):
+        if isinstance(event, h11.Response):
+            status = HTTPStatus(event.status_code)
+            content_type = dict(event.headers).get(b"content-type", b"text/plain").decode()
+        elif isinstance(event, h11.Data):
+            body += event.data
+        else:
+            http.receive_data(await reader.read(_CHUNK_BYTES))
+    return Page(status, content_type, bytes(body))

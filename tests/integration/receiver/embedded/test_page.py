@@ -1,0 +1,218 @@
+"""The page and the metrics of `receiver work` also have those of its embedded node."""
+
+import html
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from asyncio import gather, to_thread
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+
+from tests.integration.docs.test_monitoring import expressions, names
+from tests.integration.receiver.embedded.test_django_app import manage, site  # noqa: F401 - a fixture
+from tests.integration.receiver.embedded.test_node import charged
+from tests.integration.receiver.test_django import SITE, SiteProcess
+from tests.support.browser import watched
+from tests.support.processes.scraped import Scraped
+from tests.support.processes.waiting import eventually
+from tests.support.receiver import jobs
+from tests.support.receiver.commands import ran
+from tests.support.receiver.embedded import node_of
+from tests.support.receiver.process import message
+
+pytestmark = pytest.mark.long
+
+ANY_PORT = "127.0.0.1:0"
+PASSWORD = "a password of some length"
+PATHS = ("/", "/find?id=paid", "/tasks/", "/tasks/find?id=paid")
+SEND = f"""
+from {SITE}.wallets.tasks import credit, receipt
+credit.delay('ada', 5)
+receipt.apply_async(('grace',), countdown=3600)
+receipt.delay('too long' * 100)
+"""
+
+
+@asynccontextmanager
+async def visitor(worker, **options):
+    (line,) = await worker.logged(message("page"))
+    async with httpx.AsyncClient(base_url=line["url"], follow_redirects=True, timeout=30, **options) as client:
+        yield client
+
+
+async def scrape(worker):
+    (line,) = await worker.logged(message("monitoring"))
+    async with httpx.AsyncClient(timeout=30) as client:
+        return (await client.get(f"http://{line['address']}/metrics")).text
+
+
+async def until_state(database, state):
+    await eventually(lambda: database.sql("SELECT 1 FROM orbit_tasks WHERE state = %s", state))
+
+
+async def add_waiting_task(embedded):
+    await embedded.commit(jobs.mail.statement(key="later", delay_s=3600))
+    await until_state(embedded, "WAITING")
+
+
+def links(answer):
+    return [answer.url.join(html.unescape(one)) for one in re.findall(r'(?:href|src)="([^"#]+)"', answer.text)]
+
+
+async def test_one_search_finds_tasks_with_and_without_a_result(embedded):
+    async with embedded.working("--page", ANY_PORT) as worker, visitor(worker) as client:
+        await charged(embedded, "paid")
+        await add_waiting_task(embedded)
+        (waiting,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE state = 'WAITING'")
+        found = {one: await client.get("/find", params={"id": one}) for one in ("paid", "later", waiting["task_id"])}
+        assert [(one.status_code, one.url.path) for one in found.values()] == [
+            (200, "/find"),
+            (200, "/tasks/find"),
+            (200, "/tasks/find"),
+        ]
+        assert (await client.get("/find?id=unknown")).status_code == 404
+
+        # Every page that can be reached exists, and the way back to the results is no circle.
+        seen, todo = {}, [*links(found["later"]), client.base_url.join("/tasks")]
+        while todo:
+            if (url := todo.pop()) not in seen:
+                seen[url] = await client.get(url)
+                todo += links(seen[url])
+        assert {str(url): one.status_code for url, one in seen.items() if one.status_code != 200} == {}
+        assert {one.url.path for url, one in seen.items() if "only" in url.params} == {"/find"}
+        assert {"/", "/tasks/", "/page.css"} <= {url.path for url in seen}
+        assert all("Content-Security-Policy" in one.headers for one in seen.values())
+
+
+async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
+    async with embedded.working("--page", ANY_PORT) as worker:
+        await charged(embedded, "paid")
+        async with visitor(worker, headers={"Host": "shop.example"}) as client:
+            assert {(await client.get(path)).status_code for path in PATHS} == {421}
+    async with embedded.working("--page", ANY_PORT, RECEIVER_PAGE_TOKEN=PASSWORD) as worker:
+        for auth, status in ((None, 401), (("me", "wrong"), 401), (("me", PASSWORD), 200)):
+            async with visitor(worker, auth=auth) as client:
+                assert {(await client.get(path)).status_code for path in PATHS} == {status}
+
+
+async def test_the_node_gives_its_pages_only_to_its_parent_and_loads_them_late(embedded, tmp_path):
+    app, report = "tests.support.receiver.embedded_spy:app", tmp_path / "report"
+
+    async def imported(module):
+        return any(line.strip().endswith(f" {module}") for line in worker.noise)
+
+    async with embedded.working(app=app, SPY_REPORT=str(report), PYTHONPROFILEIMPORTTIME="1") as worker:
+        await eventually(lambda: to_thread(report.exists))
+        url, token, _ = report.read_text().split("\n", 2)
+        async with httpx.AsyncClient(base_url=url, timeout=30) as client:
+            for path in ("/page/", "/page/find?id=a", "/metrics"):
+                answers = [await client.get(path, headers=one) for one in ({}, {"Authorization": f"Bearer {'A' * 43}"})]
+                assert [one.status_code for one in answers] == [401, 401]
+            assert (await imported("starlette"), await imported("jinja2")) == (True, False)
+            assert (await client.get("/page/", headers={"Authorization": f"Bearer {token}"})).status_code == 200
+            await eventually(lambda: imported("jinja2"))
+
+
+async def test_many_visitors_add_one_connection_to_the_node(embedded):
+    async with embedded.working("--page", ANY_PORT) as worker, visitor(worker) as client:
+        await charged(embedded, "paid")
+        answers = await gather(*(client.get(path) for path in ("/tasks/", "/tasks/find?id=paid") * 8))
+        assert {one.status_code for one in answers} == {200}
+        sessions = await embedded.sql(
+            "SELECT attr_value AS name FROM performance_schema.session_connect_attrs"
+            " JOIN performance_schema.processlist ON id = processlist_id WHERE user = %s",
+            embedded.dsn.user,
+        )
+        assert len([one for one in sessions if "page-read" in one["name"]]) == 1
+
+
+async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedded):
+    async with embedded.working("--page", ANY_PORT, "--http", ANY_PORT) as worker, visitor(worker) as client:
+        os.kill(node := node_of(worker.pid), signal.SIGSTOP)
+        try:
+            tasks, results, search, text = await gather(
+                client.get("/tasks/"), client.get("/"), client.get("/find?id=later"), scrape(worker)
+            )
+        finally:
+            os.kill(node, signal.SIGKILL)
+        assert (tasks.status_code, results.status_code) == (503, 200)
+        assert all("node does not answer" in one.text for one in (tasks, search))
+        assert "data-live" in tasks.text, "the page must come back by itself"
+        assert ("receiver_build_info" in text, "orbit_build_info" in text) == (True, False)
+        await worker.logged(message("the embedded node runs again"))
+        assert (await client.get("/tasks/")).status_code == 200
+
+
+async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(embedded):
+    async with embedded.working("--http", ANY_PORT) as first, embedded.working("--http", ANY_PORT) as second:
+        await charged(embedded, "paid")
+        await add_waiting_task(embedded)
+        texts = [await scrape(first), await scrape(second)]
+    for text in texts:
+        assert max(Counter(re.findall(r"^# TYPE (\w+)", text, re.MULTILINE)).values()) == 1
+        assert Scraped(text)["orbit_tasks", "embedded/embedded/embedded", "WAITING"] == 1
+        assert {name for one in expressions() for name in names(one)} - Scraped(text).labels.keys() <= {
+            "up",
+            "receiver_missing_events",  # until its first check
+        }
+    shared = re.compile(r"orbit_(tasks|oldest|queue|deliveries|overdue|schedules)\w*")
+    for expression in expressions():
+        assert not shared.search(re.sub(r"max(?: by \([^)]*\) )?\(\w+", "", expression)), expression
+    if promtool := shutil.which("promtool"):
+        await to_thread(subprocess.run, [promtool, "check", "metrics"], input=texts[0], text=True, check=True)
+
+
+async def test_a_result_that_waits_for_its_own_retry_is_no_failure(embedded, tmp_path):
+    app = "tests.support.receiver.celery_once:app"
+    send = f"from {app.partition(':')[0]} import flaky; flaky.delay('patient', 2, 2, 3600)"
+    variables = embedded.variables | {"CELERY_ONCE": str(tmp_path)}
+    await to_thread(subprocess.run, [sys.executable, "-c", send], env=os.environ | variables, check=True)
+    async with embedded.working("--page", ANY_PORT, app=app, **variables) as worker, visitor(worker) as client:
+        await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_deliveries WHERE cause = 'retry'"))
+        (task,) = await embedded.sql("SELECT task_id FROM orbit_tasks")
+        page = (await client.get(f"/find?id={task['task_id']}")).text
+        (shown,) = await ran(f"show task {task['task_id']}", variables=variables)
+    for text in (page, "\n".join(shown.said)):
+        assert ("retry" in text, "failed" in text) == (True, False), text
+
+
+async def test_screenshot_of_a_django_site_whose_advice_works_as_typed(site, own_database, chromium):  # noqa: F811
+    await manage("migrate", "--run-syncdb", variables=site)
+    await manage("shell", "-c", SEND, variables=site)
+    async with (
+        SiteProcess("receiver", "work", "--page", ANY_PORT, variables=site, module="django") as worker,
+        watched(chromium, viewport={"width": 960, "height": 620}) as browser,
+    ):
+        (line,) = await worker.logged(message("page"))
+        await eventually(lambda: own_database.sql("SELECT 1 FROM receiver_task_views"), lambda rows: len(rows) > 2)
+        page = browser.page
+
+        async def search(state):
+            (task,) = await own_database.sql("SELECT task_id FROM orbit_tasks WHERE state = %s", state)
+            await page.get_by_label("Task or event").fill(task["task_id"])
+            await browser.follow(page.get_by_role("button", name="Find"))
+
+        await browser.open(line["url"])
+        await browser.follow(page.get_by_role("link", name="Tasks", exact=True))
+        await browser.keep("embedded-page")
+        command = shlex.split(await page.locator("pre", has_text="task retry").inner_text())
+        await search("WAITING")
+        assert "waiting" in await browser.text()
+        await search("FAILED")
+        results = page.url
+        await browser.follow(page.get_by_role("link", name="Attempts and payload"))
+        assert "attempt 1" in await browser.text()
+        await browser.follow(page.get_by_role("link", name="Results of this task"))
+        assert page.url.startswith(results)
+        await page.set_viewport_size({"width": 360, "height": 700})
+        assert await browser.overflow() == 0
+    assert command[:4] == ["python", "-m", "django", "orbit"]
+    await manage(*command[3:], variables=site)
+    assert "python -m django orbit task retry" in await manage("orbit", "task", "list", "--causes", variables=site)
