@@ -41,7 +41,7 @@ class Reader:
             self.serve(command, "Orbit is running")
         elif "receiver work" in command:
             self.serve(command, "working")
-        elif command == "orbit task list":
+        elif command.endswith("orbit task list"):
             wait_until(lambda: "NEEDS_REVIEW" in self.run(command), "the task in the list", deadline_s=START_S)
         elif not command.startswith("pip install"):
             self.run(command)

@@ -37,6 +37,7 @@ def test_a_reader_gets_one_order_paid_and_repairs_another(runs, page, table):
     reader.sees("SELECT COUNT(*) FROM receiver_inbox", "3")
     reader.sees(orders, "order-2\tPAID\t500")
     assert reader.run("orbit task list --open") == ""
+    reader.sees("SELECT COUNT(*) FROM orbit_tasks", "3")
 
     reader.run(WITHOUT_ORDER[page])
     reader.sees("SELECT reason FROM receiver_quarantine", "handler_failed")
