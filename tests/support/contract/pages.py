@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+from textwrap import dedent
 from typing import Any, TypeAlias
 
 from orbit.protocol.errors import ErrorCode
@@ -55,7 +56,7 @@ class Page:
     def blocks(self, heading: str) -> list[str]:
         """The code of the section with this heading of the second level."""
         section = self.text.split(f"\n## {heading}\n", 1)[1].split("\n## ", 1)[0]
-        return re.findall(r"^```\w+\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
+        return [dedent(one) for one in re.findall(r"^ *```\w+\n(.*?)^ *```$", section, re.DOTALL | re.MULTILINE)]
 
     def conversations(self, vocabulary: Vocabulary) -> list[Conversation]:
         """The blocks of the page, a new conversation with each hello."""

@@ -12,6 +12,7 @@ import pytest
 
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from tests.integration.docs.host import debian_program
+from tests.support.contract.pages import Page
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import NodeProcess
 from tests.support.processes.waiting import eventually
@@ -20,18 +21,7 @@ from tests.support.receiver.commands import ran
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
-MOVE = """
-receiver init --separate
-tables=$(mysql -N -e 'SHOW TABLES' shop | grep -E '^(0_|zzz_)?orbit_')
-mysqldump --single-transaction --set-gtid-purged=OFF --no-tablespaces shop $tables > orbit.sql
-mysql orbit < orbit.sql
-orbit-admin adopt
-orbit-admin credentials create --application embedded --namespace embedded --environment embedded --queue embedded \\
-  --worker-access --event-access --schedule-access --output orbit.credentials.json
-"""
-CLEAN_UP = """
-for table in $(mysql -N -e 'SHOW TABLES' shop | grep -E '^(0_|zzz_)?orbit_'); do mysql -e "DROP TABLE $table" shop; done
-"""
+MOVE, CLEAN_UP = Page("separate.md").blocks("From an embedded Orbit to a separate one")
 KEPT = (
     "SELECT subscription_id, binding FROM {}subscriptions",
     "SELECT schedule_id, name, next_at FROM {}schedules",
