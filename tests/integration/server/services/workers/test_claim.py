@@ -632,6 +632,7 @@ async def handler_reads(tx: Transaction) -> int:
 async def test_a_look_for_candidates_costs_the_same_in_a_long_queue(platform: Platform, platform_dsn: DSN) -> None:
     read: dict[str, int] = {}
     for name, starts in {
+        "warm-up": [],  # a server's first look also reads its data dictionary
         "empty": [],
         "hundred": [(NOW, 100)],
         "thousand": [(NOW, 1_000)],
