@@ -32,7 +32,7 @@ READ: Final = Statement(f"SELECT number FROM {FIRST} JOIN {LAST} USING (id, numb
 RAISE: Final = tuple(
     Statement(f"UPDATE {name} SET number = number + 1, mark = %s WHERE id = 1", ("mark",)) for name in (FIRST, LAST)
 )
-"""Two statements, because one for both tables can lock them in either order."""
+"""Two statements, because nodes deadlock with one for both tables."""
 PRESENT: Final = Statement(
     "SELECT table_name FROM information_schema.tables"
     f" WHERE table_schema = DATABASE() AND table_name IN ('{FIRST}', '{LAST}')"

@@ -52,7 +52,7 @@ class Fence:
 
     def guard(self, transaction: Transaction) -> None:
         """Let the transaction commit only if no load has begun since this node's first one."""
-        # The number of now, because another transaction can see a higher one while this query is under way.
+        # Compare with what is seen now, because another transaction can see more while this query is under way.
         transaction.require(Precondition((sql.READ, {}), partial(self._objection, self._seen)))
         transaction.when_over(partial(self._note_work, transaction))
 
@@ -61,8 +61,8 @@ class Fence:
 
         async def work(transaction: Transaction) -> int:
             values = {"mark": new_id()}
-            *_, after = await transaction.together(*((one, values) for one in sql.RAISE), (sql.READ, {}))
-            return int(after.rows[0][0]) if after.rows else 0
+            await transaction.together(*((one, values) for one in sql.RAISE))
+            return self._seen + 1  # the rows are locked, so nobody has seen more than they had
 
         raised = await pool.run(work, budget_s=CALL_S)
         # Only now, because other transactions would find the fence lower than a number that is not committed.
@@ -94,7 +94,8 @@ class Fence:
                 failing = False
                 self._worked.clear()
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._worked.wait(), AT_REST_S - AFTER_WORK_S)
+                    async with asyncio.timeout(AT_REST_S - AFTER_WORK_S):
+                        await self._worked.wait()
             await asyncio.sleep(AFTER_WORK_S)
 
     def _objection(self, least: int, rows: list[tuple[Any, ...]] | None) -> str | None:

@@ -87,6 +87,12 @@ async def loading(dsn, backup):
         await client.communicate()
 
 
+async def empty_database(server):
+    database = await asyncio.to_thread(server.create_database, "embedded")
+    dsn = await asyncio.to_thread(server.create_account, database, ["ALL PRIVILEGES"], for_tests=True)
+    return Embedded(database.admin, dsn)
+
+
 async def open_shop(site, folder):
     for table in shop.TABLES:
         await site.sql(table)
@@ -192,6 +198,17 @@ async def test_a_dump_under_load_is_loaded_after_a_stop(site, whose, options):
         await assert_each_once(site, worker)
 
 
+async def test_a_dump_is_loaded_into_an_empty_database_with_another_name(site, mysql):
+    async with site.working(app=APP), booking(site):
+        backup = await backup_under_load(site, "MariaDB", "--single-transaction")
+    other = await empty_database(mysql)
+    other.variables = site.variables | other.variables
+    async with loading(other.dsn, backup) as load:
+        await load.finish()
+    async with other.working(app=APP) as worker:
+        await assert_each_once(other, worker)
+
+
 @pytest.mark.parametrize("whose", ["MariaDB", "MySQL"])
 async def test_nothing_starts_or_commits_while_a_dump_is_loaded_under_a_worker(site, whose):
     async def checksums():
@@ -251,9 +268,8 @@ async def test_each_side_ends_the_worker_by_itself(site, table):
 
 
 async def test_routine_work_and_a_crash_of_mysql_do_not_end_a_worker(own_mysql, tmp_path):
-    database = await asyncio.to_thread(own_mysql.create_database, "embedded")
-    dsn = await asyncio.to_thread(own_mysql.create_account, database, ["ALL PRIVILEGES"], for_tests=True)
-    await (own := Embedded(database.admin, dsn)).install()
+    own = await empty_database(own_mysql)
+    await own.install()
     await open_shop(own, tmp_path)
     async with own.working(app=APP) as worker:
         async with booking(own):

@@ -146,7 +146,7 @@ async def test_other_nodes_and_routine_work_stop_nothing(bench, start):
     nodes = [await start(), await start()]
 
     async def busy(node, name):
-        for turn in range(10):
+        for turn in range(25):
             await asyncio.gather(node.advance(), node.insert(f"{name}{turn}"), node.insert(f"{name}{turn}+"))
 
     await asyncio.gather(busy(nodes[0], "a"), busy(nodes[1], "b"))
@@ -154,7 +154,7 @@ async def test_other_nodes_and_routine_work_stop_nothing(bench, start):
     await admin.disconnect(bench.admin, bench.dsn.user)
     for node in nodes:
         await node.pool.run_again(inserting(f"again{id(node)}"), budget_s=PATIENCE_S)
-    assert (len(await bench.ids()), nodes[0].noticed, nodes[1].noticed) == (42, [], [])
+    assert (len(await bench.ids()), nodes[0].noticed, nodes[1].noticed) == (102, [], [])
 
 
 async def test_the_fence_is_raised_at_the_start_after_work_and_at_the_end(bench, start, monkeypatch):
