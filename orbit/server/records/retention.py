@@ -50,13 +50,12 @@ _FIRST_OPEN: Final = " UNION ALL ".join(
 OPEN_SINCE: Final = Statement(f"SELECT MIN(created_at) FROM ({_FIRST_OPEN}) AS firsts", ("subscription_id",) * 4)
 """One statement, so that a delivery that changes its state meanwhile is not missed."""
 SUBSCRIPTIONS: Final = compile_statement(select(subscriptions.c.subscription_id).where(same(subscriptions, "queue_id")))
-APPLICATIONS: Final = compile_statement(
-    select(_T.application_id)
-    .distinct()
-    .with_hint(tasks, "FORCE INDEX (ix_tasks_listed)", "mysql")
-    .where(_T.queue_id == bindparam("queue_id"))
+NEXT_APPLICATION: Final = Statement(
+    f"SELECT application_id FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id > %s"
+    " ORDER BY queue_id, application_id LIMIT 1",
+    ("queue_id", "after"),
 )
-"""The applications that have tasks in a queue: one entry of the index for each."""
+"""The next application that has tasks in a queue. For a DISTINCT, MySQL may read the whole index."""
 OLD: Final = compile_statement(
     select(_T.updated_at, _T.task_id)
     .with_hint(tasks, "FORCE INDEX (ix_tasks_listed)", "mysql")
@@ -121,14 +120,12 @@ FORGET: Final = Statement(
 
 EVENTS: Final = compile_statement(select(events.c.event_id).where(events.c.task_id.in_(_TASK_IDS)))
 ATTEMPTS: Final = compile_statement(select(attempts.c.attempt_id).where(attempts.c.task_id.in_(_TASK_IDS)))
-DELIVERIES: Final = compile_statement(
-    select(deliveries.c.delivery_no, deliveries.c.delivery_id)
-    .join_from(subscriptions, deliveries, deliveries.c.subscription_id == subscriptions.c.subscription_id)
-    .where(
-        subscriptions.c.queue_id == bindparam("queue_id"),
-        deliveries.c.event_id.in_(bindparam("event_ids", expanding=True)),
-    )
+DELIVERIES: Final = Statement(
+    f"SELECT delivery_no, delivery_id FROM {deliveries} FORCE INDEX (uq_deliveries_event)"
+    " WHERE subscription_id IN (%s) AND event_id IN (%s)",
+    ("subscription_ids", "event_ids"),
 )
+"""As a join with the subscriptions, this reads all deliveries of each."""
 
 
 def _remove(table: Table, column: str, names: str) -> Statement:

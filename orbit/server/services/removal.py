@@ -71,6 +71,6 @@ def _text(place: Place) -> str:
 def _place(after: str) -> Place:
     try:
         application_id, state, at, task_id = after.split("/")
-        return Place(application_id, state, _time(at, "after"), parse_id(task_id, "after"))
+        return Place(parse_id(application_id, "after"), state, _time(at, "after"), parse_id(task_id, "after"))
     except (ValueError, InvalidValue):
         raise InvalidValue("after", "must be the `next` of an earlier answer") from None

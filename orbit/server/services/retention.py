@@ -104,7 +104,10 @@ class Retention:
 
     async def _old(self, rule: Rule, after: Place) -> AsyncGenerator[tuple[list[str], Place]]:
         """Yield the ids of the tasks that ended long enough ago, page by page, each with the place of its last task."""
-        applications = sorted(_column(await self._fetch(sql.APPLICATIONS, queue_id=rule.queue_id)))
+        applications = [after.application_id] if after.application_id else []
+        last = after.application_id
+        while found := await self._fetch(sql.NEXT_APPLICATION, queue_id=rule.queue_id, after=last):
+            applications.append(last := found[0][0])
         for stream in product(applications, sorted(state.value for state in COMPLETED)):
             if stream < after[:2]:
                 continue
@@ -164,7 +167,9 @@ async def _remove_batch(rule: Rule, state: str, task_ids: Sequence[str], tx: Tra
     await tx.execute(sql.NOTE_REMOVAL, {**queue, "task_ids": found})
     event_ids = _column(await tx.fetch(sql.EVENTS, {"task_ids": found}))
     rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
-    delivered = await tx.fetch(sql.DELIVERIES, {**queue, "event_ids": event_ids})
+    subscription_ids = _column(await tx.fetch(sql.SUBSCRIPTIONS, queue))
+    wanted = {"subscription_ids": subscription_ids, "event_ids": event_ids}
+    delivered = await tx.fetch(sql.DELIVERIES, wanted) if subscription_ids else []
     rows["deliveries"] = {"delivery_nos": _column(delivered)}
     if delivered:
         await tx.execute(sql.REMEMBER, rows["deliveries"])

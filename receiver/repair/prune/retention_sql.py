@@ -24,15 +24,14 @@ WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = 'waiting' AND {_QUEUE} AND created_at < $before LIMIT $most"
 )
-REMOVE_SUBMITTED: Final = sql(
-    f"DELETE FROM receiver_outbox WHERE operation_key IN ($keys) AND {_QUEUE}"
-    " AND state = 'submitted' AND task_id IN ($task_ids)"
+# Without the hints, MySQL may read all rows of a state or of the queue, and wait for the locks of each.
+_REMOVE_KEYS: Final = (
+    f"DELETE /*+ INDEX(receiver_outbox PRIMARY) */ FROM receiver_outbox WHERE operation_key IN ($keys) AND {_QUEUE}"
 )
+REMOVE_SUBMITTED: Final = sql(f"{_REMOVE_KEYS} AND state = 'submitted' AND task_id IN ($task_ids)")
 """The task's id is compared too, because the key may stand for a newer task by now."""
-REMOVE_GIVEN_UP: Final = sql(
-    f"DELETE FROM receiver_outbox WHERE operation_key IN ($keys) AND {_QUEUE}"
-    " AND state = 'discarded' AND due_at < $before"
-)
+REMOVE_GIVEN_UP: Final = sql(f"{_REMOVE_KEYS} AND state = 'discarded' AND due_at < $before")
 REMOVE_DISCARDED: Final = sql(
-    "DELETE FROM receiver_quarantine WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
+    "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
+    " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
 )

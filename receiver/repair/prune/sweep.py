@@ -12,12 +12,14 @@ from msgspec import UNSET
 
 from orbit.mysql.transaction import Transaction
 from orbit.protocol.json.values import format_time, parse_time
+from orbit.sdk import ErrorCode, HTTPError
 from receiver.inbox import state
 from receiver.inbox.access import Rows
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
+from receiver.quarantine.rows import State as EntryState
 from receiver.repair.prune import retention_sql as sql
 from receiver.repair.prune import tasks
 from receiver.repair.prune.horizon import settled_until
@@ -41,6 +43,8 @@ OVERLAP: Final = timedelta(minutes=1)
 """A row gets its time before its COMMIT, so the next pass begins this much before the end of the last."""
 
 _POSITION: Final = "retention_position"
+_CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
+"""The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
 _LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 T = TypeVar("T")
@@ -145,6 +149,17 @@ class Sweep:
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
             if entries := [one for one in page if one.event_id not in kept]:
                 await paced(self._change(partial(self._remove_discarded, scope, entries)))
+            for entry in page:
+                if entry.event_id in kept and entry.state is EntryState.DISCARDED:
+                    await self._discard_in_orbit(entry.delivery_id)
+
+    async def _discard_in_orbit(self, delivery_id: str) -> None:
+        """Finish a discard that only the quarantine has, because its worker has stopped. It would stay for ever."""
+        try:
+            await self._client.discard_delivery(delivery_id)
+        except HTTPError as error:
+            if error.code not in _CANNOT_DISCARD:
+                raise
 
     async def _remove_discarded(self, scope: Mapping[str, str], entries: Sequence[Entry], tx: Transaction) -> None:
         await tx.execute(sql.REMOVE_DISCARDED, {**scope, "ids": [one.delivery_id for one in entries]})

@@ -62,6 +62,8 @@ async def test_a_page_from_the_middle_reads_only_itself(node, times):
             rows, reads = await examined(shop, statement, **given)
             assert len(rows) == (1 if statement is browse.APPLICATIONS else 10), statement.text
             assert reads < 60, statement.text
+        rows, reads = await examined(shop, retention.NEXT_APPLICATION, **given, after="")
+        assert (rows, reads < 10) == ([(shop.caller.application_id,)], True)
 
 
 @pytest.mark.long

@@ -10,9 +10,10 @@ from msgspec import Raw
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
+from receiver.inbox.access import Rows
 from receiver.inbox.retention import Retention
 from receiver.repair import RepairRefused
-from receiver.repair.prune import horizon, sweep
+from receiver.repair.prune import horizon, retention_sql, sweep
 from receiver.repair.prune.needs import lacks
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
@@ -156,6 +157,38 @@ async def test_a_result_that_waited_for_a_repair_is_stored_although_later_tasks_
     await site.remove(NOTHING)
     assert await site.keys() == everywhere()
     assert not await site.shop.sql("SELECT 1 FROM receiver_quarantine")
+
+
+@pytest.mark.long
+async def test_a_discarded_result_counts_as_failed_also_if_orbit_was_not_told(site):
+    await site.shop.sql("ALTER TABLE notes ADD CONSTRAINT defect CHECK (task_key <> 'bad')")
+    await site.shop.commit(jobs.moody.statement(["ok"], key="bad"))
+    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_quarantine"))
+    await site.shop.sql("UPDATE receiver_quarantine SET discarded_at = UTC_TIMESTAMP(6)")
+
+    async def left_after(retention):
+        await site.remove(retention)
+        return await site.keys(), len(await site.shop.sql("SELECT 1 FROM receiver_quarantine"))
+
+    assert await left_after(ONLY_FAILED) == (everywhere() | {"outbox": {"bad"}, "orbit": {"bad"}}, 1)
+    await eventually(lambda: left_after(NOTHING), lambda left: left == (everywhere(), 0))
+
+
+@pytest.mark.long
+async def test_a_pass_does_not_read_the_failed_tasks_again(site, monkeypatch):
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    await site.run(**{f"failed-{number}": "fail" for number in range(20)})
+    fetch, read = Rows.fetch, []
+
+    async def counting(self, statement, **given):
+        rows = await fetch(self, statement, **given)
+        read.extend(rows if statement is retention_sql.OLD_EVENTS else ())
+        return rows
+
+    monkeypatch.setattr(Rows, "fetch", counting)
+    for _ in range(3):
+        await site.remove(ONLY_FAILED)  # each time as a new worker
+    assert len(read) == 20
 
 
 @pytest.mark.long
