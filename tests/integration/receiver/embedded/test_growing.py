@@ -56,7 +56,7 @@ def administrator(request, embedded, orbit_dsn, tmp_path):
     async def run(commands):
         for old, new in replacements.items():
             commands = commands.replace(old, new)
-        words = ("bash", "-e", "-o", "pipefail", "-c", prelude + commands)
+        words = ("bash", "-e", "-o", "pipefail", "-c", f"{prelude}\n{commands}")
         await asyncio.to_thread(subprocess.run, words, cwd=tmp_path, env=variables, check=True, timeout=300)
 
     return run
