@@ -1,13 +1,18 @@
 """The cost of an idle system: a node with a connected worker and receiver, measured for half a minute in each round.
 
+Further cases have an embedded Orbit with one, two and four `receiver work`, and give the figures of one of them.
 The references are the project's own limits.
 """
 
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
+from bench.benchmarks.application import APP
+from bench.embedded import Embedded, running_embedded
 from bench.harness.rounds import Run, Sample, Side, limits
 from bench.orbit import running_orbit
 from bench.receiver import running_receiver
@@ -15,8 +20,19 @@ from bench.receiver import running_receiver
 if TYPE_CHECKING:
     from bench.orbit import Orbit
 
+EMBEDDED: Final = {1: 5, 2: 8, 4: 8}
+"""The limit for the statements of each worker in a second, by the number of workers."""
+SETTLE_S: Final = 5.0
+"""After a task, the pauses between polls need some seconds to reach their full length."""
+
 
 def measure(run: Run) -> None:
+    """Measure a separate Orbit, and then an embedded one."""
+    _separate(run)
+    _embedded(run)
+
+
+def _separate(run: Run) -> None:
     """Measure both sides at the same time."""
     with (
         running_orbit(run) as orbit,
@@ -36,6 +52,31 @@ def measure(run: Run) -> None:
             Side("Orbit", lambda: _watch(orbit, run.scaled(30))),
             limits(**{"platform statements/s": 2, "receiver statements/s": 2}),
         )
+
+
+def _embedded(run: Run) -> None:
+    with running_embedded(run) as system, system.agent("mix_producer") as producer, ExitStack() as running:
+        for workers in range(1, max(EMBEDDED) + 1):
+            running.enter_context(system.worker(APP))
+            if workers not in EMBEDDED:
+                continue
+            # A worker that has never had a task asks less often.
+            producer.call("work", tasks=10 * workers)
+            time.sleep(SETTLE_S)
+            run.compare(
+                f"embedded, {workers} at rest",
+                Side("each worker", partial(_watch_embedded, system, workers, run.scaled(30))),
+                limits(**{"statements/s": EMBEDDED[workers]}),
+            )
+
+
+def _watch_embedded(system: Embedded, workers: int, seconds: int) -> Sample:
+    before, cpu = system.statements(), system.cpu()
+    time.sleep(seconds)
+    return Sample(
+        {"statements/s": (system.statements() - before).total() / seconds / workers},
+        facts={f"{name} CPU ms/s": value for name, value in system.cpu_ms(cpu, seconds).items()},
+    )
 
 
 def _watch(orbit: Orbit, seconds: int) -> Sample:
