@@ -6,6 +6,8 @@ statement that can be repeated. So after a failure, just run the migration again
 
 The comment of `alembic_version` names the oldest revision whose nodes can use the schema. So a node can judge a
 revision that it has never heard of.
+
+Alembic is only imported for a migration. It would cost every node 10 MiB, and every start of one a tenth of a second.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -20,11 +22,6 @@ from importlib import resources
 from typing import TYPE_CHECKING, Final
 
 import pymysql
-from alembic.command import upgrade
-from alembic.config import Config
-from alembic.runtime.migration import MigrationContext
-from alembic.script import ScriptDirectory
-from alembic.util import CommandError
 from sqlalchemy import NullPool, create_engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 
@@ -39,6 +36,7 @@ from orbit.server.records.layout import EMBEDDED, PREFIX, VERSION_TABLE
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from alembic.config import Config
     from sqlalchemy import Connection
 
     from orbit.mysql.pool import LanePool
@@ -60,6 +58,7 @@ NO_SUCH_TABLE: Final = 1146
 _HARM: Final = "this migration harms running nodes of 0.1.0: they stop being ready, and their tasks can fail"
 _MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
 _DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")
+_REVISION_FILE: Final = re.compile(r"r([0-9]{4})_")
 _CURRENT: Final = text(
     "SELECT version_num, (SELECT table_comment FROM information_schema.tables"
     f" WHERE table_schema = DATABASE() AND table_name = '{VERSION_TABLE}') FROM {VERSION_TABLE}"
@@ -82,10 +81,9 @@ class UnknownSchema(Exception):
 
 @cache
 def head_revision() -> str:
-    """Return the revision that this version needs."""
-    head = ScriptDirectory.from_config(alembic_config()).get_current_head()
-    assert head is not None
-    return head
+    """Return the revision that this version needs. It is the highest number in the names of the revisions' files."""
+    files = (resources.files("orbit.server.records") / "migrations/versions").iterdir()
+    return max(found[1] for file in files if (found := _REVISION_FILE.match(file.name)))
 
 
 def is_compatible(needed: str, found: str, comment: str) -> bool:
@@ -111,6 +109,9 @@ def migrate(
     A migration that harms nodes raises MigrationError if it sees one, unless `force` is set. It cannot see every node,
     so otherwise it calls `warn`. Both happen before the first change.
     """
+    from alembic.command import upgrade
+    from alembic.runtime.migration import MigrationContext
+
     target = DSN.parse(dsn, source="DSN") if isinstance(dsn, str) else dsn
     with migrating(target, lock_timeout_s) as connection:
         if EMBEDDED:
@@ -145,6 +146,8 @@ def migrate(
 @contextmanager
 def migrating(dsn: DSN, lock_timeout_s: int = LOCK_TIMEOUT_S) -> Iterator[Connection]:
     """Connect, and hold the lock for migrations. The errors of the database become MigrationError."""
+    from alembic.util import CommandError
+
     open_connection = partial(
         connect, dsn, autocommit=False, row_lock_s=ROW_LOCK_TIMEOUT_S, metadata_lock_s=METADATA_LOCK_TIMEOUT_S
     )
@@ -188,6 +191,8 @@ async def check_schema(pool: LanePool) -> None:
 
 def alembic_config() -> Config:
     """Return Alembic's configuration, with the revisions in this package."""
+    from alembic.config import Config
+
     config = Config()
     folder = str(resources.files("orbit.server.records") / "migrations")
     config.set_main_option("script_location", folder.replace("%", "%%"))  # ConfigParser replaces %(name)s

@@ -7,6 +7,7 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import asdict
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -60,7 +61,7 @@ def create_app(platform: Platform, *, background: bool = True) -> Starlette:
             Route(worker_frames.PATH, _without_upgrade),
             Route("/v1/schemas/events.schema.json", _constant(events_schema())),
             Route("/v1/schemas/worker.schema.json", _constant(worker_schema())),
-            Route("/openapi.json", _constant(json.dumps(document(ENDPOINTS)).encode())),
+            Route("/openapi.json", _openapi),
             Route("/livez", _constant(b'{"status":"ok"}')),
             Route("/readyz", ready),
         ],
@@ -155,6 +156,16 @@ def _constant(content: bytes) -> Callable[[Request], Awaitable[Response]]:
         return json_response(content, 200, new_id())
 
     return endpoint
+
+
+async def _openapi(_: Request) -> Response:
+    return json_response(_openapi_document(), 200, new_id())
+
+
+@cache
+def _openapi_document() -> bytes:
+    """Made at the first request, because most nodes never get one, and each command waits for its embedded node."""
+    return json.dumps(document(ENDPOINTS)).encode()
 
 
 async def _refused_by_router(_: Request, error: Exception) -> Response:
