@@ -1,7 +1,7 @@
 """The cost of an idle system: a node with a connected worker and receiver, measured for half a minute in each round.
 
 Further cases have an embedded Orbit with one, two and four `receiver work`, and give the figures of one of them.
-The references are the project's own limits.
+Their rounds last a minute, as their rarest checks do. The references are the project's own limits.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _embedded(run: Run) -> None:
             time.sleep(SETTLE_S)
             run.compare(
                 f"embedded, {workers} at rest",
-                Side("each worker", partial(_watch_embedded, system, workers, run.scaled(30))),
+                Side("each worker", partial(_watch_embedded, system, workers, run.scaled(60, least=3))),
                 limits(**{"statements/s": EMBEDDED[workers]}),
             )
 

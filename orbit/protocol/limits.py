@@ -51,6 +51,8 @@ class Limits:
     heartbeat_s: float = 15.0
     local_margin_s: float = 0.25
     node_poll_s: float = 0.5
+    # The average pause between two of a node's queries for changes, while other nodes are running.
+    node_others_s: float = 0.12
     # How often a session with nothing to do checks the database although nobody has notified it.
     node_rest_s: float = 30.0
     # How often a node checks whether the credential of an open WebSocket was revoked.

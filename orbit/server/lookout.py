@@ -5,6 +5,8 @@ runs one query for all of its sessions, instead of several for each of them. If 
 about eight times a second, so that an event or a task of another node reaches a waiting session within 200 ms.
 Otherwise, once a second is enough. So in the first second after the start of a second node, its changes can take a
 second.
+
+An embedded node asks less often (`Limits.node_others_s`), because its own worker and receiver usually take the work.
 """
 
 from __future__ import annotations
@@ -22,9 +24,6 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-
-OTHERS_S: Final = 0.12
-"""The average pause between two queries while other nodes are running, in seconds."""
 
 OTHERS_LOOKS: Final = 8
 """Another node counts as running until so many queries have not found it. It may only be connecting again."""

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
 EVERY_S: Final = 15.0
 TAKE_OVER_S: Final = 1.0
+EMBEDDED_TAKE_OVER_S: Final = 10.0
+"""Less often, because the application's server then also answers all queries of Orbit."""
 CAUSES: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
 AT_ONCE: Final = 64
@@ -81,19 +83,20 @@ class EarlyRetry:
                 if cause != RETRYING:
                     await self._make_due(cause)
 
-    async def run(self) -> Never:
+    async def run(self, *, embedded: bool) -> Never:
         """Retry until cancelled. Safe to cancel."""
         async with asyncio.TaskGroup() as group:
             if self._queue.has_handler:
-                group.create_task(self._keep_taking_over(), name="receiver-take-over")
+                every_s = EMBEDDED_TAKE_OVER_S if embedded else TAKE_OVER_S
+                group.create_task(self._keep_taking_over(every_s), name="receiver-take-over")
             await self._keep_trying_causes()
         raise AssertionError("both loops only end with an exception")
 
-    async def _keep_taking_over(self) -> Never:
+    async def _keep_taking_over(self, every_s: float) -> Never:
         """Try each event once that a receiver has refused for its type, if this one knows the type."""
         seen: set[str] = set()
         while True:
-            await asyncio.sleep(TAKE_OVER_S)
+            await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the other loop reports what does not pass
                 kept = set() if self._queue.health.outage else await if_migrated(self._quarantine.open_ids()) or set()
                 seen = kept - await self._take_over(kept - seen)

@@ -150,7 +150,13 @@ async def consume(
         relay = Relay(client, lanes, _never if settings.embedded else check.gone.removed_until, shutdown.drain)
         tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
-        loss = LossWatch(check, lanes, recovery.replay_missing if settings.repairs else None, recovery.before_check)
+        loss = LossWatch(
+            check,
+            lanes,
+            recovery.replay_missing if settings.repairs else None,
+            recovery.before_check,
+            embedded=settings.embedded,
+        )
         stack.push_async_callback(loss.close)
         monitor = Monitor(
             loss=loss,
@@ -190,7 +196,15 @@ async def consume(
                 mistakes = record(settings.mistakes, lanes, settings.scope)
                 raising = fence.follow_storing(lanes)
                 commits = CommitWatch(lanes, allowance, relay.activity).run()
-                watches = [outages, early.run(), mistakes, relay.run(), commits, raising, allowance.close_spare()]
+                watches = [
+                    outages,
+                    early.run(embedded=settings.embedded),
+                    mistakes,
+                    relay.run(),
+                    commits,
+                    raising,
+                    allowance.close_spare(),
+                ]
                 if retention is not None:
                     remover = Remover(client, lanes, settings, fence.check, admission.earlier_names)
                     watches.append(remover.run(retention))

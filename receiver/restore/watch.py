@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from receiver.restore.loss import LossCheck
 
 EVERY_S: Final = 10.0
+EMBEDDED_EVERY_S: Final = 60.0
+"""An embedded Orbit goes back together with the inbox, and its node notices that. So a restore leaves no gap."""
 START_S: Final = 3.0
 """How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
 RETRY_MOST_S: Final = 600.0
@@ -40,7 +42,10 @@ class LossWatch:
         lanes: LanePool,
         repair: Callable[[Callable[[], object]], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
+        *,
+        embedded: bool = False,
     ) -> None:
+        self._embedded = embedded
         self._before = before
         self._check = check
         self._lanes = lanes
@@ -82,7 +87,7 @@ class LossWatch:
                 said = type(error)
             self._checked.set()
             self._may_start.set()
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(EMBEDDED_EVERY_S if self._embedded else EVERY_S)
 
     async def _round(self) -> None:
         if self._before is not None:

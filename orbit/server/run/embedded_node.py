@@ -46,6 +46,11 @@ LANES: Final = 3
 """With as many lanes for reading and one for the lookout, the node has seven connections. Its page adds one."""
 CLIENTS: Final = 500
 """Only the parent has the token, and it needs far fewer connections."""
+OTHERS_S: Final = 0.3
+"""Each worker has a node, so their queries add up on the application's server. A node gives a new task to its own
+worker at once, and the others only have to notice what that one cannot take."""
+CREDENTIAL_CHECK_S: Final = 60.0
+"""The parent's token is not revoked. It ends with the parent."""
 
 _EXPECTED: Final = (DatabaseError, MigrationError, UnfitServer, UnknownSchema, embedded.NotInstalled)
 
@@ -85,7 +90,8 @@ async def _check_fence(dsn: DSN) -> None:
 
 
 async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], parent_left: Future[None]) -> None:
-    limits = replace(limits_for(os.environ, embedded=True), connections=CLIENTS)
+    limits = limits_for(os.environ, embedded=True)
+    limits = replace(limits, connections=CLIENTS, node_others_s=OTHERS_S, credential_check_s=CREDENTIAL_CHECK_S)
     if request.log_level != "DEBUG":
         logging.getLogger("uvicorn").setLevel(logging.WARNING)  # the parent says when it starts and stops
     fence = Fence(partial(exit_now, RESTORED))

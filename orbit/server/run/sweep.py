@@ -16,7 +16,7 @@ from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.runtime.logs import get_logger
 from orbit.runtime.signals import Signal
 from orbit.server.decide.delivery import Step, lease_over
-from orbit.server.lookout import OTHERS_S, Lookout, News
+from orbit.server.lookout import Lookout, News
 from orbit.server.records import deliveries as sql
 from orbit.server.services.retention import Retention
 from orbit.server.services.sums import add_up
@@ -82,7 +82,7 @@ class Sweeper:
     def _pause_s(self) -> float:
         poll_s = self._platform.limits.node_poll_s
         if self._news.others:
-            return min(poll_s, (0.5 + self._draw()) * OTHERS_S)
+            return min(poll_s, (0.5 + self._draw()) * self._platform.limits.node_others_s)
         return poll_s if self._news.waiting else 2 * poll_s
 
     def _until_delivery_s(self) -> float:

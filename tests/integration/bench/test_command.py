@@ -96,6 +96,16 @@ def test_sizing_has_a_line_for_each_growing_table_and_each_command():
 
 
 def test_one_celery_application_stores_all_results_on_both_sides():
-    rate, *_ = bench("application")  # it fails unless each task has succeeded
+    rate, *others = bench("application")  # it fails unless each task has succeeded
     assert (rate["unit"], rate["subject_name"], rate["reference_name"]) == ("tasks/s", "Orbit", "Celery")
     assert min(rate["subject"], rate["reference"]) > 0
+    embedded = {line["unit"]: line for line in others if line["subject_name"] == "embedded"}
+    assert list(embedded) == ["tasks/s", "worker MiB", "all MiB", "statements", "commits"]
+    assert embedded["statements"]["subject"] > embedded["commits"]["subject"] > 0
+    assert embedded["worker MiB"]["subject"] > embedded["worker MiB"]["reference"]  # it includes the node
+
+
+def test_idle_counts_the_statements_of_embedded_workers():
+    embedded = [line for line in bench("idle") if line["subject_name"] == "each worker"]
+    assert [line["case"] for line in embedded] == [f"embedded, {workers} at rest" for workers in (1, 2, 4)]
+    assert all(line["subject"] > 0 for line in embedded)

@@ -90,6 +90,10 @@ def test_the_migrations_add_up_to_the_tables_that_queries_are_made_from(mysql: M
     assert {kind for _, _, kind in found["constraints"]} == {"PRIMARY KEY", "UNIQUE"}, "there are no foreign keys"
 
 
+def test_the_names_of_the_files_lead_to_the_same_head_as_alembic() -> None:
+    assert head_revision() == revisions()[-1]
+
+
 def test_every_revision_is_one_statement() -> None:
     scripts = ScriptDirectory.from_config(alembic_config())
     for script in scripts.walk_revisions():

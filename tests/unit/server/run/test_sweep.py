@@ -12,7 +12,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted, Stage
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
-from orbit.server.lookout import OTHERS_S, News
+from orbit.server.lookout import News
 from orbit.server.platform import Platform
 from orbit.server.run.sweep import PAUSE_MIN_S, Sweeper
 from orbit.server.wake import Wake
@@ -81,9 +81,9 @@ async def test_the_pause_depends_on_what_the_node_has_found(monkeypatch: pytest.
 
     monkeypatch.setattr("orbit.server.run.sweep.asyncio.sleep", sleep)
     draws = iter([0.0, 0.5])
-    sweeper = Finding([0] * 8, lambda: next(draws), Limits(node_poll_s=2.0))
+    sweeper = Finding([0] * 8, lambda: next(draws), Limits(node_poll_s=2.0, node_others_s=0.25))
 
     with pytest.raises((RuntimeError, IndexError)):
         await sweeper.run()
 
-    assert pauses == [4.0, 2.0, 0.5 * OTHERS_S, OTHERS_S, 4.0, 1.5, 2.0, PAUSE_MIN_S]
+    assert pauses == [4.0, 2.0, 0.125, 0.25, 4.0, 1.5, 2.0, PAUSE_MIN_S]
