@@ -58,10 +58,10 @@ class _Stored(NamedTuple):
 
 
 async def paced(step: Awaitable[T]) -> T:
-    """Await a step, and then pause for as long as it took, so that tasks have at least half of the database's time."""
+    """Await a step, and then pause for half as long as it took, so that a busy database gets fewer steps."""
     begun = time.monotonic()
     done = await step
-    await asyncio.sleep(time.monotonic() - begun)
+    await asyncio.sleep((time.monotonic() - begun) / 2)
     return done
 
 
