@@ -43,8 +43,8 @@ UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
-EMBEDDED_CONNECTIONS: Final = 8
-"""The default limit on connections beside an embedded node, which has as many."""
+EMBEDDED_CONNECTIONS: Final = 9
+"""The default limit beside an embedded node, which has seven. With fewer, the relay could not wait for commits."""
 _CONNECTIONS: Final = range(2, 1001)
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)

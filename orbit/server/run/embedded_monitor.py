@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
     from starlette.requests import Request
 
+    from orbit.mysql.allowance import Allowance
     from orbit.mysql.dsn import DSN
     from orbit.page.site import Site
     from orbit.runtime.monitor import Page
@@ -29,9 +30,10 @@ if TYPE_CHECKING:
 class ForParent:
     """Adds two routes to a node's application. Until the parent asks, nothing is imported or connected for them."""
 
-    def __init__(self, app: Starlette, dsn: DSN) -> None:
+    def __init__(self, app: Starlette, dsn: DSN, allowance: Allowance) -> None:
         self._app = app
         self._dsn = dsn
+        self._allowance = allowance
         self._platform: Platform = app.state.platform
         self._opened = AsyncExitStack()
         self._monitor: Monitor | None = None
@@ -68,8 +70,8 @@ class ForParent:
         if self._site is None:
             from orbit.server.web.pages.views import Pages  # loads Jinja
 
-            # The node's eighth connection, so that people who look never take one from the tasks.
-            lanes = LanePool(self._dsn, 1, name="page", hosts=self._platform.pool.hosts)
+            # One lane, so that people who look cannot take more than one connection from the tasks.
+            lanes = LanePool(self._dsn, 1, name="page", hosts=self._platform.pool.hosts, allowance=self._allowance)
             self._opened.push_async_callback(lanes.close)
             pages = Pages(self._platform, lanes, self._open_monitor().depths)
             self._opened.push_async_callback(pages.close)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import uvloop
 
+from orbit.mysql.allowance import Allowance
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.errors import DatabaseError
@@ -43,7 +44,8 @@ if TYPE_CHECKING:
     from orbit.protocol.embedded import Answer, Request, Serve
 
 LANES: Final = 3
-"""With as many lanes for reading and one for the lookout, the node has seven connections. Its page adds one."""
+CONNECTIONS: Final = 2 * LANES + 1
+"""For the lanes, as many for reading, and the lookout. The page takes the place of one that is unused."""
 CLIENTS: Final = 500
 """Only the parent has the token, and it needs far fewer connections."""
 OTHERS_S: Final = 0.3
@@ -95,7 +97,8 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
     if request.log_level != "DEBUG":
         logging.getLogger("uvicorn").setLevel(logging.WARNING)  # the parent says when it starts and stops
     fence = Fence(partial(exit_now, RESTORED))
-    async with LanePool(dsn, LANES, name="node", hosts=Hosts(dsn.hosts, guard=fence.guard)) as pool:
+    hosts, allowance = Hosts(dsn.hosts, guard=fence.guard), Allowance(CONNECTIONS)
+    async with LanePool(dsn, LANES, name="node", hosts=hosts, allowance=allowance) as pool:
         await (wait_for_load if request.background else refuse_load)(pool)
         await check_server(pool)
         await check_schema(pool)
@@ -110,5 +113,5 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
         with socket.socket(fileno=request.listener) as listening:
-            async with ForParent(app, dsn), fence.raising(pool) if request.background else nullcontext():
+            async with ForParent(app, dsn, allowance), fence.raising(pool) if request.background else nullcontext():
                 await node.serve(sockets=[listening])
