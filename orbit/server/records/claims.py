@@ -61,7 +61,7 @@ _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, availabl
 def _heads(key: str) -> Statement:
     # The innermost query reads the index in order and stops after `first` tasks. For this, ORDER BY must have all
     # columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
-    # one.
+    # one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
     return Statement(
         f"""
         SELECT {_RANK} AS place, due.available_at, due.task_id, due.concurrency_key
@@ -82,7 +82,7 @@ def _heads(key: str) -> Statement:
     )
 
 
-CANDIDATES: Final = _heads("IS NULL")
+CANDIDATES: Final = _heads("<=> NULL")
 """The first tasks without a key. All these queries return rank, available_at, task_id and key."""
 HEADS: Final = _heads("= able.concurrency_key")
 """The first tasks of some keys. Each key is given with its capability."""
@@ -128,7 +128,7 @@ def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[S
 def _priority(direction: str) -> str:
     order = ", ".join(f"{column} {direction}" for column in _ORDER.split(", "))
     return f"""(SELECT priority FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL ORDER BY {order} LIMIT 1)"""
+                 WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL ORDER BY {order} LIMIT 1)"""
 
 
 SURVEY: Final = Statement(
@@ -147,7 +147,7 @@ LINES: Final = Statement(
       FROM {_LINES}
       LEFT JOIN LATERAL (
            SELECT task_id, available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = able.priority
+            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = able.priority
               AND start_before > UTC_TIMESTAMP(6)
             ORDER BY {_ORDER}, task_id
             LIMIT %s) AS head ON TRUE

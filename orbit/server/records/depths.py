@@ -99,7 +99,7 @@ OLDEST: Final = Statement(
         SELECT head.available_at
         FROM c JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS p (number) JOIN LATERAL (
             SELECT available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-            WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key IS NULL AND priority = p.number
+            WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = p.number
             ORDER BY queue_id, state, {_CAPABILITY}, concurrency_key, priority, available_at LIMIT 1
         ) AS head
         UNION ALL SELECT t.available_at FROM c JOIN LATERAL (
