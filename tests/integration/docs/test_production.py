@@ -123,6 +123,20 @@ def test_a_restored_backup_credits_each_payment_that_it_has_once(shop):
     shop.run(*PAGE.blocks("Look at your tasks"))
 
 
+def test_a_paused_queue_lets_a_person_cancel_the_tasks_of_a_backup(shop):
+    shop.call("pay_in(1, 1999)")
+    shop.run("python manage.py orbit queue pause")
+    shop.serve(COMMANDS.splitlines()[-1], "working")
+    waiting = "python manage.py orbit task list --state waiting"
+    wait_until(lambda: "shop.tasks.credit" in shop.run(waiting), "the task in the list", deadline_s=START_S)
+
+    shop.run("python manage.py orbit task cancel --all --state waiting; python manage.py orbit queue resume")
+
+    shop.call("pay_in(1, 1)")
+    wait_until(lambda: shop.cents(1), "the later credit", deadline_s=START_S)
+    assert shop.cents(1) == 1
+
+
 def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
     (container,) = yaml.safe_load(*PAGE.blocks("Run it in containers"))["containers"]
     (variable,) = container["env"]
