@@ -19,15 +19,19 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound="Callable[..., Any]")
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON objects, one on each line.")
+LONGEST_DRAIN: Final = timedelta(days=1)
+"""No attempt of a task can last longer."""
+DRAIN: Final = Duration(timedelta(), LONGEST_DRAIN)
 drain_option: Final = click.option(
     "--drain",
-    type=Duration(timedelta(), timedelta(days=1)),
+    type=DRAIN,
     default="25s",
     show_default=True,
     help="How long started tasks may go on after a signal.",
 )
 queues_option: Final = click.option(
     "--queues",
+    "-Q",
     metavar="NAME,...",
     multiple=True,
     help="Only run the tasks with these values of queue_name, such as mail,default; by default all.",

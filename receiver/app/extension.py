@@ -23,10 +23,14 @@ class WorkOptions(NamedTuple):
 
     concurrency: int | None
     processes: bool | None
+    hostname: str | None
 
 
 class Companion(Protocol):
     """What a framework runs beside the worker of `receiver work`."""
+
+    waits_for_tasks: bool
+    """Whether a drain lasts until the running tasks end, unless the command limits it."""
 
     def serving(self, shutdown: Shutdown) -> AbstractAsyncContextManager[None]:
         """Return a context that lasts from the worker's start until the end of its drain."""

@@ -12,6 +12,7 @@ apps           finds Celery's app, and the App that runs its tasks
 tasks          gives that App a handler for each task, and functions for their results
 running        runs a message with Celery's tracer
 worker         follows the settings of Celery's worker, and sends its signals
+bootsteps      runs the application's own steps of that worker
 """
 
 from typing import TYPE_CHECKING

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 # `current_app` is only right in the thread that has made the app.
 from celery._state import _get_active_apps, get_current_worker_task
+from celery.app.utils import find_app
 
+from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
+from orbit.sdk.usercode.named import NotFound
 from receiver.django.installed import is_configured
 
 if TYPE_CHECKING:
@@ -55,6 +59,22 @@ def sender_of(message: Message) -> Any:
     working = [one for one in apps if running is not None and one is running.app]
     ranked = [*calling, *working, *apps]
     return next((one for one in ranked if message["headers"].get("task") in one.tasks), ranked[0] if apps else None)
+
+
+def name_of_app(given: str) -> str:
+    """Return `module:name` of the app that `celery -A` finds for this text. Raises SettingsError."""
+    try:
+        found = find_app(given)
+    except Exception as error:  # noqa: BLE001 - the application's modules can do anything
+        problem = f"names no Celery app that can be imported: {class_name(error)} at {line_of(error)}"
+        raise SettingsError("--app", str(NotFound(problem, error))) from None
+    if ":" in given:
+        return given
+    for module in (given, f"{given}.celery", given.rpartition(".")[0]):
+        for name, value in getattr(sys.modules.get(module), "__dict__", {}).items():
+            if value is found:
+                return f"{module}:{name}"
+    raise SettingsError("--app", "finds an app that has no name in its module; give it as module:name")
 
 
 def app_of(celery: Any) -> App:

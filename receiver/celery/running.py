@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from billiard.einfo import ExceptionInfo
 from celery import signals, states
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
     from orbit.sdk.runner.handlers import TaskContext
 
-HOSTNAME: Final = default_nodename(None)
 GOES_ON: Final = {states.RETRY: "CELERY_RETRY", states.IGNORED: "CELERY_IGNORED"}
 """The codes of tasks that have neither succeeded nor failed."""
 TOLD: Final = frozenset({*GOES_ON.values(), TASK_RAISED, "EXPIRED", "TIME_LIMIT_EXCEEDED", "INVALID_PAYLOAD"})
@@ -47,21 +46,24 @@ TOLD: Final = frozenset({*GOES_ON.values(), TASK_RAISED, "EXPIRED", "TIME_LIMIT_
 class Run:
     """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
 
+    hostname: ClassVar[str] = default_nodename(None)
+    """The name of this process for Celery. `receiver work --hostname` changes it before the first run."""
+
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._requeue = task, False
         self._inherited: str | None = message.get(steps.LINEAGE)
         try:
             got = received(message, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
-                got, app=task.app, task=task, hostname=HOSTNAME, on_reject=self._rejected
+                got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
             )
         except Exception as error:
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
-        self._hard_s = self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
+        self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
         self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)
         if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
-            task.__trace__ = trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app)
+            task.__trace__ = trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app)
 
     def _rejected(self, _logger: object, _errors: object, requeue: bool) -> None:
         self._requeue = requeue
@@ -76,7 +78,7 @@ class Run:
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
-        soft_s = request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit
+        soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
         lineage = self._inherited or context.key or context.task_id
         try:
@@ -179,9 +181,14 @@ class Run:
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         task = _StandIn(self._task, function)
-        trace.build_tracer(task.name, task, hostname=HOSTNAME, app=task.app, eager=eager, propagate=propagate)(
+        trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app, eager=eager, propagate=propagate)(
             *self._arguments
         )
+
+
+def seconds(limit: float | str | None) -> float | None:
+    """Return a time limit as a number. One from an environment variable is a text. Raises ValueError."""
+    return (float(limit or 0) or None) if isinstance(limit, str) else limit
 
 
 def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:

@@ -35,7 +35,7 @@ from receiver.celery.messages import (
     name_of,
     queue_of,
 )
-from receiver.celery.running import GOES_ON, HOSTNAME, TOLD, Run
+from receiver.celery.running import GOES_ON, TOLD, Run
 from receiver.celery.transport import Transport
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
@@ -74,7 +74,7 @@ class Tasks:
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             problem = f"cannot be imported: {class_name(error)} at {line_of(error)}"
             raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
-        trace.setup_worker_optimizations(self._celery, HOSTNAME)
+        trace.setup_worker_optimizations(self._celery, Run.hostname)
         app.on(CARRIER)(self._pass_on)
 
     def add_new(self) -> None:

@@ -9,10 +9,11 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from celery import bootsteps, signals
+from celery import signals
 from celery.backends.rpc import RPCBackend
 from celery.concurrency import ALIASES
 from celery.result import denied_join_result
+from celery.utils.nodenames import default_nodename, host_format
 from celery.worker import WorkController
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
@@ -20,8 +21,9 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import transactional
+from receiver.celery import bootsteps, transactional
 from receiver.celery.messages import is_exactly_once
+from receiver.celery.running import Run, seconds
 
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
@@ -32,28 +34,36 @@ _log: Final = get_logger(__name__)
 
 
 class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
-    """Celery's worker without its parts. It reads the settings, and is the sender of signals.
+    """Celery's worker without its pool and its consumer. It reads the settings, and is the sender of signals.
 
     The command's options win over the settings. Raises InvalidConfiguration.
     """
 
-    class Blueprint(bootsteps.Blueprint):  # type: ignore[misc]
-        def apply(self, *_: object, **__: object) -> None:
-            """Create no pool and no consumer."""
+    Blueprint = bootsteps.Blueprint
+    waits_for_tasks = True
 
     def __init__(self, app: App, options: WorkOptions) -> None:
         celery, registry = app.celery, registry_of(app)
         concurrency, processes = options.concurrency, options.processes
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
             raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
+        _check_time_limits(celery)
         if unknown := sorted(set(app.queues or ()) - app.queue_names):
-            _log.warning("queues without a route", queues=", ".join(unknown))
+            todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
+            _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
         for queue in unknown:
             celery.amqp.queues.add(celery.amqp.queues.new_missing(queue))
         pool = ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool)
         self._forks = "prefork" in str(pool) if processes is None else processes
+        Run.hostname = host_format(default_nodename(options.hostname))
         with importing_application():
-            super().__init__(celery, concurrency=concurrency, pool_cls="prefork" if self._forks else "threads")
+            super().__init__(
+                celery,
+                Run.hostname,
+                concurrency=concurrency,
+                pool_cls="prefork" if self._forks else "threads",
+                use_eventloop=False,  # so that the timer gets a thread
+            )
         self.controller = self  # the sender of `worker_ready` has this member
         app.concurrency = 1 if "solo" in str(pool) and not concurrency else min(self.concurrency, CAPACITY_MAX)
         if self._forks:
@@ -88,12 +98,13 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown) -> AsyncIterator[None]:
-        """Send the signals of the start and the end. After a cancellation, a receiver of them runs on in its thread."""
+        """Run the bootsteps, and send the signals. After a cancellation, what has begun runs on in its thread."""
 
         async def tell_drain() -> None:
             await shutdown.drain.wait()
             await _send(signals.worker_shutting_down, sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
 
+        await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         await _send(signals.worker_ready, sender=self)
         telling = asyncio.create_task(tell_drain(), name="receiver-celery-signals")
         try:
@@ -103,6 +114,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             shutdown.drain.set()
             await telling
             self.app.loader.shutdown_worker()
+            await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
             await _send(signals.worker_shutdown, sender=self)
 
 
@@ -110,6 +122,15 @@ async def _send(signal: Any, **about: object) -> None:
     """A receiver may block, and may use Django's ORM."""
     if signal.receivers:
         await asyncio.to_thread(fresh_connections()(signal.send), **about)
+
+
+def _check_time_limits(celery: Any) -> None:
+    """Raise InvalidConfiguration now, instead of an error in each task."""
+    for name in ("task_time_limit", "task_soft_time_limit"):
+        try:
+            seconds(celery.conf[name])
+        except ValueError:
+            raise InvalidConfiguration(f"Celery's {name} must be a number of seconds") from None
 
 
 def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, str]]:
@@ -127,8 +148,8 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
         yield "time limits", "they need the prefork pool, or --processes"
     if bodies := sorted(one.name for one in tasks if is_exactly_once(one) and (one.time_limit or one.soft_time_limit)):
         yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
-    if celery.steps["worker"] or celery.steps["consumer"]:
-        yield "bootsteps", "use the signals worker_ready and worker_shutdown"
+    if steps := bootsteps.left_out(celery):
+        yield f"bootsteps {', '.join(steps)}", "require only the timer, or use worker_ready and worker_shutdown"
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
     yield from transactional.advice(celery)

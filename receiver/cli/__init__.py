@@ -4,6 +4,7 @@ Help, completion and wrong options must be quick, so this package imports no dat
 
 lazy                 loads the work of a command when its arguments are right
 options              the options that several commands have
+celery_options       what `work` says to an option of `celery worker`
 running              init, migrate, demo, consume and work
 reading              doctor, status, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess

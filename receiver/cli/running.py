@@ -6,9 +6,10 @@ import click
 
 from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.terminal.examples import examples
-from orbit.terminal.options import drain_option, processes_options, queues_option
+from orbit.terminal.options import DRAIN, processes_options, queues_option
+from receiver.cli.celery_options import WorkCommand
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import log_level_option, serving_options
+from receiver.cli.options import log_level_named, log_level_option, serving_options
 
 
 @click.command(
@@ -85,22 +86,29 @@ def consume() -> None:
 
 
 @click.command(
-    cls=LazyCommand,
+    cls=WorkCommand,
     work="receiver.commands.work:work",
     epilog=examples("receiver work shop:app --processes", "python manage.py receiver work --reload"),
 )
 @click.argument("name", metavar="[MODULE:APP]", required=False)
+@click.option("--app", "-A", "celery_app", help="The Celery app as `celery -A` names it, instead of MODULE:APP.")
+@click.option("--hostname", "-n", help="The worker's name in Celery's requests and signals, such as mail@%h.")
 @click.option(
     "--concurrency",
+    "-c",
     type=click.IntRange(1, CAPACITY_MAX),
     help="How many tasks run at a time; by default the app's 4, or Celery's setting.",
 )
 @queues_option
 @processes_options
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file changes, and log tracebacks.")
-@drain_option
+@click.option(
+    "--drain",
+    type=DRAIN,
+    help="How long started tasks may go on after a signal; by default 25s, and with Celery until they end.",
+)
 @serving_options
-@log_level_option
+@log_level_named("--log-level", "--loglevel", "-l")
 def work() -> None:
     """Run an App's tasks, and store their results.
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
@@ -18,9 +19,11 @@ from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.service import DRAIN_S as TASKS_DRAIN_S
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound
+from orbit.terminal.options import LONGEST_DRAIN
 from receiver.app.definition import App
 from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.start import declare_schedules, subscribed
@@ -53,24 +56,29 @@ _log: Final = get_logger(__name__)
 def work(
     *,
     name: str | None,
+    celery_app: str | None,
+    hostname: str | None,
     concurrency: int | None,
     queues: tuple[str, ...],
     processes: bool | None,
     max_tasks_per_child: int | None,
     max_memory_per_child: int | None,
     reload: bool,
-    drain: timedelta,
+    drain: timedelta | None,
     http: Address | None,
     page: Address | None,
 ) -> None:
     """Load the App, and run it until a signal arrives."""
-    drain_s = drain.total_seconds()
+    if name and celery_app:
+        raise click.UsageError("name the app only once, as MODULE:APP or with --app")
     if reload:
-        raise SystemExit(run_with_reload(_stop_s(drain_s)))
+        raise SystemExit(run_with_reload(_stop_s(_drain_s(drain, waits_for_tasks=False))))
     requests = take_requests()
     show_crashes()
-    unnamed = not (name or os.environ.get(VARIABLE))
+    unnamed = not (name or celery_app or os.environ.get(VARIABLE))
     os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
+    if celery_app:
+        name = read_settings(lambda _: _find_celery_app(celery_app))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
     if is_debug():
@@ -82,7 +90,7 @@ def work(
         fail(f"{os.environ[VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE)
     try:
         app.queues = queues or app.queues
-        options = WorkOptions(concurrency, processes)
+        options = WorkOptions(concurrency, processes, hostname)
         companions = [one for extension in EXTENSIONS if (one := extension.prepare_worker(app, options)) is not None]
         app.concurrency = concurrency or app.concurrency
         app.taken()
@@ -92,10 +100,28 @@ def work(
         fail(str(error), USAGE)
     if app.has_bodies:
         settings = dataclasses.replace(settings, calls_at_once=app.concurrency)
+    # A reload must not wait for a long task.
+    drain_s = _drain_s(drain, waits_for_tasks=requests is None and any(one.waits_for_tasks for one in companions))
     collect_less_often()
     warn_of_exposure(settings.dsn)
     if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, companions=companions)):
         fail("stopped before the drain was complete", FAILURE)
+
+
+def _find_celery_app(given: str) -> str:
+    """Return `module:name` for the value of --app. Raises SettingsError."""
+    try:
+        with needing("celery"):
+            from receiver.celery.apps import name_of_app
+    except MissingExtra as error:
+        raise SettingsError("--app", str(error)) from None
+    return name_of_app(given)
+
+
+def _drain_s(given: timedelta | None, *, waits_for_tasks: bool) -> float:
+    if given is not None:
+        return given.total_seconds()
+    return LONGEST_DRAIN.total_seconds() if waits_for_tasks else TASKS_DRAIN_S
 
 
 def _stop_s(drain_s: float) -> float:

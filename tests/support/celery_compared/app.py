@@ -8,6 +8,7 @@ from kombu import Exchange, Queue
 
 from tests.support.celery_compared.broker import BROKER
 from tests.support.celery_compared.option import Option
+from tests.support.celery_compared.probes import Probe
 
 MEDIA = Exchange("media", type="topic")
 
@@ -36,5 +37,6 @@ app.conf.update(
     task_annotations=[{"annotated": {"max_retries": 7}}, Option()],
     beat_schedule={"often": {"task": "tick", "schedule": 0.5, "args": ["from beat"], "options": {"queue": "feeds"}}},
 )
+app.steps["worker"].add(Probe)
 # A worker's own settings, such as worker_pool.
 app.conf.update(json.loads(os.environ.get("COMPARED_SETTINGS", "{}")))

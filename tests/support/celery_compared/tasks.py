@@ -415,9 +415,10 @@ def meets(name, count):
 
 
 @task()
-def outlasts_shutdown():
+def outlasts_shutdown(by_s=0):
     note("running at the shutdown")
     noted("worker_shutting_down", worker=WORKER)
+    time.sleep(by_s)
     write("finished")
     return "finished"
 

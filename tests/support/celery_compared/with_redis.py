@@ -20,6 +20,12 @@ WITH_REDIS = {
         ],
         "in its child": ["worker_process_init", "worker_process_shutdown"],
     },
+    "warm_shutdown_waits_for_a_long_task": {"got": "finished", "exit code": 0},
+    "probes_of_a_bootstep_and_of_the_heartbeat": {
+        "ticks": True,
+        "beats": True,
+        "step": ["created", "started on probed@compared", "stopped"],
+    },
     "max_tasks_per_child": {
         "processes": [0, 0, 1, 1, 2],
         "signals of the first": ["worker_process_init", "worker_process_shutdown"],

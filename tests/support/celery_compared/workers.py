@@ -35,15 +35,16 @@ def log_of(name):
 
 
 @contextmanager
-def worker(name, queues, **settings):
+def worker(name, queues, *options, **settings):
     """Run a worker for these queues, with these settings of Celery. The context begins when it is ready."""
+    options = ("-n", f"{name}@compared", "-Q", queues, *options)
     if not ON_OUTBOX:
         alone = ("--without-mingle", "--without-gossip")
-        command = ("-m", "celery", "-A", APP, "worker", "-n", f"{name}@compared", "-Q", queues, *alone)
+        command = ("-m", "celery", "-A", APP, "worker", *options, *alone)
     elif WITH_DJANGO:
-        command = ("-m", "django", "receiver", "work", "--queues", queues)
+        command = ("-m", "django", "receiver", "work", *options)
     else:
-        command = ("cmd/receiver", "work", APP, "--queues", queues)
+        command = ("cmd/receiver", "work", "-A", APP, *options)
     with ExitStack() as running:
         with _STARTING:
             process = running.enter_context(program(name, *command, settings=settings))

@@ -4,15 +4,27 @@ import asyncio
 import os
 from ast import literal_eval
 
-from celery import Celery, Task
+from celery import Celery, Task, bootsteps
 from celery.exceptions import Ignore
 
 from receiver.celery import on_failure, on_success
+
+
+class Broken(bootsteps.StartStopStep):
+    def start(self, worker):
+        raise KeyError
+
+
+class NeedsPool(bootsteps.StartStopStep):
+    requires = ("celery.worker.components:Pool",)
+
 
 app = Celery("jobs", set_as_current=False)
 app.conf.update(result_backend="cache+memory://", worker_concurrency=2, task_routes={"jobs.slow": "slow"})
 app.conf.broker_transport = "receiver.celery:Transport"
 app.conf.update(literal_eval(os.environ.get("CELERY_JOBS_SETTINGS", "{}")))
+if "CELERY_JOBS_STEPS" in os.environ:
+    app.steps["worker"] |= {Broken, NeedsPool}
 heard = []
 """The successes that a base class was told of."""
 

@@ -57,9 +57,33 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
     assert any("rate_limit" in line.get("setting", "") for line in process.log)
 
 
+async def test_celerys_options_a_time_limit_as_text_and_steps_that_cannot_run(variables, shop):
+    await to_thread(jobs.add.delay, 1, 2)
+    del variables["RECEIVER_HANDLER"]
+    options = ("-A", APP.partition(":")[0], "-Q", "celery", "-c", "3", "-l", "info", "-n", "w1")
+    async with working(variables | {"CELERY_JOBS_STEPS": "1"}, *options, task_time_limit="300") as process:
+        assert await eventually(lambda: ends(shop)) == [("jobs.add", "SUCCEEDED")]
+    (started,) = await process.logged(message("working"))
+    assert started["concurrency"] == 3
+    (failed,) = await process.logged(message("bootstep failed"))
+    assert failed["reason"].startswith("KeyError")
+    (left_out,) = await process.logged(lambda line: "bootsteps" in line.get("setting", ""))
+    assert ("NeedsPool" in left_out["setting"], "Broken" in left_out["setting"]) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("option", "instead"), [("-B", "celery beat"), ("-Ofair", "leave"), ("--pool=solo", "--threads")]
+)
+async def test_another_option_of_celery_says_what_to_use(option, instead):
+    (answer,) = await ran(f"work {option}", variables={})
+    assert answer.code == 2
+    assert instead in answer.said[-1]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "settings", [{"result_backend": "rpc://"}, {"broker_transport": "memory"}, {"imports": ["no"]}]
+    "settings",
+    [{"result_backend": "rpc://"}, {"broker_transport": "memory"}, {"imports": ["no"]}, {"task_time_limit": "5m"}],
 )
 async def test_a_wrong_setting_is_named_at_the_start(variables, settings):
     async with ReceiverProcess("work", variables=variables | {"CELERY_JOBS_SETTINGS": repr(settings)}) as process:

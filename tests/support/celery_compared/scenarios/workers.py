@@ -7,7 +7,7 @@ from tests.support.celery_compared import tasks
 from tests.support.celery_compared.app import app
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.listeners import OF_WORKERS
-from tests.support.celery_compared.notes import noted, notes
+from tests.support.celery_compared.notes import PATIENCE_S, noted, notes
 from tests.support.celery_compared.observe import attempt, outcome, ran
 from tests.support.celery_compared.workers import worker
 
@@ -20,7 +20,7 @@ def rough(task, *args, **options):
 def signals_and_warm_shutdown():
     with worker("brief", "brief", worker_concurrency=1) as process:
         result = tasks.outlasts_shutdown.apply_async(queue="brief")
-        noted("running at the shutdown")
+        noted("running at the shutdown", worker="brief")
     sent = [one for one in notes(worker="brief") if one["what"] in OF_WORKERS]
     return {
         "got": outcome(result),
@@ -28,6 +28,24 @@ def signals_and_warm_shutdown():
         "in the worker": [one["what"] for one in sent if one["pid"] == process.pid],
         "in its child": [one["what"] for one in sent if one["pid"] != process.pid],
     } | {f"arguments of {one['what']}": one["arguments"] for one in sent}
+
+
+@scenario
+def warm_shutdown_waits_for_a_long_task():
+    with worker("patient", "patient", "-c", "1") as process:
+        result = tasks.outlasts_shutdown.apply_async([30], queue="patient")
+        noted("running at the shutdown", worker="patient")
+        process.terminate()
+        code = process.wait(PATIENCE_S)
+    return {"got": outcome(result), "exit code": code}
+
+
+@scenario
+def probes_of_a_bootstep_and_of_the_heartbeat():
+    with worker("probed", "probed", "-c", "1", "-l", "info"):
+        ticks, beats = (noted(what, 3, worker="probed") for what in ("tick of the probe", "heartbeat_sent"))
+    said = [one["said"] for one in notes(what="probe", worker="probed")]
+    return {"ticks": len(ticks) >= 3, "beats": len(beats) >= 3, "step": said}
 
 
 @scenario
