@@ -14,6 +14,7 @@ from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
+from receiver.django.installed import alias, is_running
 from receiver.embedded.child import EmbeddedFailed
 from receiver.inbox.queries import TooLarge
 from receiver.repair import RepairRefused
@@ -63,6 +64,8 @@ def sentence(error: Exception, variable: str = DSN_VARIABLE) -> str:
     `variable` names the environment variable with the DSN that was used.
     """
     if isinstance(error, DatabaseError):
+        if variable == DSN_VARIABLE and is_running():  # a Django project usually does not set the variable
+            variable = f"DATABASES[{alias()!r}]"
         if error.errno == NO_SUCH_TABLE:
             return (
                 f"the database in {variable} lacks tables of the receiver (error {error.errno}); check that it is the"

@@ -27,7 +27,7 @@ from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
-from receiver.observe.reviews import read_causes, reviews_in, unstarted_in
+from receiver.observe.reviews import is_queue_paused, read_causes, reviews_in, unstarted_in
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
@@ -90,6 +90,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
             least = "at least " if found.get("tasks_not_started_capped") else ""
             number = found["tasks_not_started"]
             say(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
+        if found.get("queue_paused"):
+            say("the queue is paused, so no task starts; to go on, run: orbit queue resume")
     if wrong:
         raise SystemExit(FAILURE)
 
@@ -98,7 +100,9 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     """Return what `status` prints."""
     found: dict[str, Any]
     async with OrbitClient(settings.url, settings.credentials) as client:
-        (found, wrong, silent), causes = await asyncio.gather(survey(settings, http), read_causes(client, ANSWER_S))
+        (found, wrong, silent), causes, paused = await asyncio.gather(
+            survey(settings, http), read_causes(client, ANSWER_S), is_queue_paused(client, ANSWER_S)
+        )
     if causes is not None:
         reviews, unstarted = reviews_in(causes), unstarted_in(causes)
         found["tasks_needing_review"] = reviews.open
@@ -110,6 +114,8 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
         if unstarted.open:
             found["tasks_not_started_command"] = as_typed(unstarted.command)
     found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
+    if paused:  # no problem, because a person has wanted it
+        found["queue_paused"] = True
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]

@@ -192,6 +192,10 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
     """Count and log events that are committed. `begun` is a time of `time.monotonic()`."""
     for one in entries:
         tally.stored(one.event, decision.applied, begun)
+        # A worker that has died could log nothing itself.
+        if one.event.state == "NEEDS_REVIEW" and decision.applied.outcome is Outcome.APPLIED:
+            about = {"task_id": one.event.task_id, "error_code": one.event.error_code, **_about(one)}
+            _log.warning("task needs review", **about, todo="run: orbit task list")
     _report(tally, decision.applied.outcome, entries)
 
 

@@ -1,4 +1,4 @@
-"""How many of the application's tasks wait in Orbit for a person: for a review, or to be repeated."""
+"""How many of the application's tasks wait in Orbit for a person: for a review, a repetition or a resume."""
 
 from __future__ import annotations
 
@@ -46,6 +46,16 @@ async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None
             return await client.list_task_causes()
     except (OrbitError, TimeoutError):
         return None
+
+
+async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
+    """Whether Orbit says in time that the queue is paused. As for `read_causes`, a failure is none. Safe to cancel."""
+    try:
+        async with asyncio.timeout(within_s):
+            queues = (await client.list_queues()).queues
+    except (OrbitError, TimeoutError):
+        return False
+    return any(one.paused for one in queues if one.queue_id == client.credentials.queue_id)
 
 
 def reviews_in(counted: TaskCauses) -> Reviews:

@@ -95,7 +95,9 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
     limits = limits_for(os.environ, embedded=True)
     limits = replace(limits, connections=CLIENTS, node_others_s=OTHERS_S, credential_check_s=CREDENTIAL_CHECK_S)
     if request.log_level != "DEBUG":
-        logging.getLogger("uvicorn").setLevel(logging.WARNING)  # the parent says when it starts and stops
+        # The parent says when it starts and stops, and it has made every request itself.
+        for name in ("uvicorn", "orbit.server.web.http.endpoint"):
+            logging.getLogger(name).setLevel(logging.WARNING)
     fence = Fence(partial(exit_now, RESTORED))
     hosts, allowance = Hosts(dsn.hosts, guard=fence.guard), Allowance(CONNECTIONS)
     async with LanePool(dsn, LANES, name="node", hosts=hosts, allowance=allowance) as pool:

@@ -54,6 +54,8 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
     ]
     (started,) = await process.logged(message("working"))
     assert (started["concurrency"], started["processes"]) == (2, True)
+    (review,) = await process.logged(message("task needs review"))
+    assert (review["handler"], review["level"]) == ("jobs.crash", "warning")
     assert any("rate_limit" in line.get("setting", "") for line in process.log)
 
 

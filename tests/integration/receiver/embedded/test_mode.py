@@ -46,8 +46,10 @@ async def test_the_commands_work_before_and_without_a_worker(own_database):
     await orbit("task", "submit", "jobs.mail", "--payload", "{}", "--key", "by-hand", "--json", variables=variables)
     (listed,) = await orbit("task", "list", "--state", "WAITING", "--json", variables=variables)
     assert (listed["key"], listed["state"]) == ("by-hand", "WAITING")
-    (demo,) = await ran("demo", variables=variables)
+    await orbit("queue", "pause", "--json", variables=variables)
+    demo, paused = await ran("demo", "status", variables=variables)
     assert demo.code == 2
+    assert ("queue_paused" in answers[4].out, paused.code, paused.out.split()[-1]) == (False, 0, "queue_paused=true")
 
 
 @pytest.mark.long
