@@ -120,6 +120,7 @@ REPEATABLE: Final = {
     "set_queue_limits",
     "discard_delivery",
     "retry_failed",
+    "remove_tasks",
 }
 """These only set a state, so there is nothing to count."""
 

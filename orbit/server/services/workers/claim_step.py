@@ -216,11 +216,12 @@ async def _permitted(tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) ->
             continue
         key = {"queue_id": queue_id, "concurrency_key": row["concurrency_key"]}
         await tx.execute(attempt_sql.TAKE_PERMIT, key | {"attempt_id": attempt_id})
-        ((holder, token, floor),) = await tx.fetch(attempt_sql.PERMIT, key)
+        ((holder, fencing_token, floor),) = await tx.fetch(attempt_sql.PERMIT, key)
         if holder == attempt_id:
-            if token == 1 and floor:  # retention may have removed an earlier permit of this key, and tokens must grow
-                token = floor + 1
+            # The permit is new. Retention may have removed an earlier one of this key, and tokens must grow.
+            if fencing_token == 1 and floor:
+                fencing_token = floor + 1
                 names = {"the_queue_id": queue_id, "the_key": row["concurrency_key"]}
-                await tx.execute(attempt_sql.SET_TOKEN, names | {"token": token})
-            permits[row["task_id"]] = Permit(attempt_id, token)
+                await tx.execute(attempt_sql.SET_TOKEN, names | {"token": fencing_token})
+            permits[row["task_id"]] = Permit(attempt_id, fencing_token)
     return [(row, permits[row["task_id"]]) for row in rows if row["task_id"] in permits]
