@@ -70,6 +70,8 @@ async def test_the_token_is_needed_and_is_left_nowhere(embedded, tmp_path):
                     (await client.get("/v1/subscriptions", headers={"Authorization": f"Bearer {one}"})).status_code
                     for one in (token, "A" * 43, "0" * 64)
                 ]
+            worker.send(signal.SIGTERM)  # after a kill, the schedule would wait for the lease of its last task
+            await worker.ended()
         report.unlink()
         assert statuses == [200, 401, 401]
         assert token not in repr([*seen, worker.log, worker.noise])
