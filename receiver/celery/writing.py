@@ -6,7 +6,7 @@ The modules that write are imported late: a sender with Django loads no SQLAlche
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -19,7 +19,7 @@ from receiver.celery.transactional import is_transactional
 from receiver.django.installed import is_configured
 from receiver.handler.current import CURRENT
 from receiver.handler.origin import ORIGIN
-from receiver.outbox.insert import by_payload
+from receiver.outbox.insert import Write, by_payload
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
@@ -120,25 +120,31 @@ def _row_in_project(task: Submission) -> dict[str, Any]:
     return by_payload(row_in_project(*task), task.key)
 
 
-def write(task: Submission) -> None:
-    """Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one."""
+def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
+    """Execute the statements in `before`, and then the task's INSERT.
+
+    Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
+    """
     call, session = CURRENT.get(), _SESSION.get()
     if call is not None and call.dbapi.on_loop and session is None:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
     if session is None and is_configured():
         from receiver.django import sending
 
-        sending.send(_row_in_project(task), OperationalError)
+        sending.send(_row_in_project(task), OperationalError, before)
         return
     row = by_payload(row_of(*task), task.key)
     if session is None and call is None:
         from receiver.outbox.alone import commit
 
-        commit(row, OperationalError)
+        commit(row, OperationalError, before)
         return
-    from receiver.outbox.statement import statement_of
+    from receiver.outbox.statement import statement_before, statement_of
 
-    result = (session or call.sync_transaction).execute(statement_of(row))  # type: ignore[union-attr]
+    transaction = session or call.sync_transaction  # type: ignore[union-attr]
+    for one in before:
+        transaction.execute(statement_before(one))
+    result = transaction.execute(statement_of(row))
     # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
     # not name its connection.
     if call is None and hasattr(result, "connection"):

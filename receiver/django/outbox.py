@@ -19,6 +19,7 @@ from receiver.outbox.request import QUEUE_VARIABLE, row_of
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from receiver.outbox.insert import Write
     from receiver.outbox.request import Options
 
 __all__ = ["submit"]
@@ -64,7 +65,7 @@ def in_transaction() -> bool:
     return bool(connection.in_atomic_block or not autocommit)
 
 
-def write(row: dict[str, Any]) -> None:
+def write(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row in Django's open transaction. Raises as `submit` does."""
     connection = connections[alias()]
     _require_mysql(connection)
@@ -75,14 +76,16 @@ def write(row: dict[str, Any]) -> None:
         )
         refused.row = row
         raise refused
-    insert(row, connection)
+    insert(row, connection, before)
 
 
-def insert(row: dict[str, Any], connection: Any) -> None:
+def insert(row: dict[str, Any], connection: Any, before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row on a connection of Django, with or without a transaction."""
     _require_mysql(connection)
     try:
         with connection.cursor() as cursor:
+            for sql, values in before:
+                cursor.execute(sql, values)
             cursor.execute(insert_for(row), row)
     except DatabaseError as error:
         if advice := outbox_advice(error):

@@ -7,7 +7,7 @@ forks afterwards would give that connection to all its workers, and they would r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -19,35 +19,36 @@ from django.db import InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.outbox.idle import insert_alone
+from receiver.outbox.insert import Write
 
 _BUSY_S: Final = 10
 _LOST: Final = (InterfaceError, OperationalError)
 
 
-def send(row: dict[str, Any], failure: type[Exception]) -> None:
+def send(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
     if _on_loop():
-        _beside_loop(row, failure)
+        _beside_loop(row, failure, before)
     else:
-        _write(row, failure)
+        _write(row, failure, before)
 
 
-def send_alone(row: dict[str, Any], failure: type[Exception]) -> None:
+def send_alone(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Commit a task on a connection of our own, even if the caller has a transaction. Raises as `send` does."""
     with _unconfirmed_as(failure):
         if _on_loop():
             with ThreadPoolExecutor(1) as thread:
-                thread.submit(_commit_on_own_connection, row).result()
+                thread.submit(_commit_on_own_connection, row, before).result()
         else:
-            _commit_on_own_connection(row)
+            _commit_on_own_connection(row, before)
 
 
-def commit(row: dict[str, Any]) -> None:
+def commit(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
     connection = connections[alias()]
     if connection.connection is not None:
         try:
-            outbox.insert(row, connection)
+            outbox.insert(row, connection, before)
         except _LOST:
             # Nobody replaces the connection of a process without requests, such as `celery beat`. The next try has the
             # same key, so it also settles an INSERT that got no answer.
@@ -55,24 +56,24 @@ def commit(row: dict[str, Any]) -> None:
                 connection.close()
         else:
             return
-    _commit_on_own_connection(row)
+    _commit_on_own_connection(row, before)
 
 
-def _write(row: dict[str, Any], failure: type[Exception]) -> None:
+def _write(row: dict[str, Any], failure: type[Exception], before: Sequence[Write]) -> None:
     if outbox.in_transaction():
-        outbox.write(row)
+        outbox.write(row, before)
     else:
         with _unconfirmed_as(failure):
-            commit(row)
+            commit(row, before)
 
 
-def _beside_loop(row: dict[str, Any], failure: type[Exception]) -> None:
+def _beside_loop(row: dict[str, Any], failure: type[Exception], before: Sequence[Write]) -> None:
     """Only a thread that waits in `async_to_sync` can have a transaction."""
     job = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
-        job = AsyncToSync.executors.current.submit(_write, row, failure)
+        job = AsyncToSync.executors.current.submit(_write, row, failure, before)
     if job is None:
-        send_alone(row, failure)
+        send_alone(row, failure, before)
         return
     if not wait([job], _BUSY_S).done and job.cancel():  # that thread may be waiting for the loop that this blocks
         raise failure("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
@@ -88,10 +89,10 @@ def _on_loop() -> bool:
     return True
 
 
-def _commit_on_own_connection(row: dict[str, Any]) -> None:
+def _commit_on_own_connection(row: dict[str, Any], before: Sequence[Write]) -> None:
     settings = connections.settings[alias()]
     database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # Django's tests change the name
-    insert_alone(database, _connect, partial(outbox.insert, row), _LOST)
+    insert_alone(database, _connect, partial(outbox.insert, row, before=before), _LOST)
 
 
 def _connect() -> Any:

@@ -8,4 +8,8 @@ def outbox_advice(error: BaseException) -> str:
             return "the outbox has this key with other content: only if this is other work, give it its own key"
         case (1146, str(message)) if ".receiver_outbox'" in message:
             return "the database has no outbox: use the receiver's, and run `receiver migrate` or Django's migrate"
+        case (1146, str(message)) if ".receiver_bodies'" in message:
+            return "a message of this size needs the table receiver_bodies: run `receiver migrate` or Django's migrate"
+        case (1146, str(message)) if ".receiver_revocations'" in message:
+            return "revoking a task needs the table receiver_revocations: run `receiver migrate` or Django's migrate"
     return ""

@@ -144,6 +144,56 @@ receiver_fence: Final = Table(
     **_OPTIONS,
 )
 
+receiver_revocations: Final = Table(
+    "receiver_revocations",
+    metadata,
+    Column(
+        "kind",
+        String(16),
+        primary_key=True,
+        nullable=False,
+        comment="撤销依据：key（任务的操作键）、id（Celery 的任务标识）或 stamp（Celery 的标记）",
+    ),
+    Column("target", String(255), primary_key=True, nullable=False, comment="被撤销的操作键、任务标识或标记"),
+    _id("queue_id", primary_key=True, comment="任务所在队列的标识；空串表示本库唯一有接收方的队列"),
+    Column("terminate_signal", String(16), nullable=True, comment="用来终止运行中任务的信号，不终止时为 NULL"),
+    _time("revoked_at", comment="撤销的时间，数据库时钟的 UTC"),
+    Index("by_time", "revoked_at"),
+    comment="Result Inbox, version 6",
+    **_OPTIONS,
+)
+
+receiver_bodies: Final = Table(
+    "receiver_bodies",
+    metadata,
+    Column("sha256", String(64), primary_key=True, nullable=False, comment="完整消息的 SHA-256，任务通过它引用消息"),
+    Column("part", INTEGER(unsigned=True), primary_key=True, nullable=False, comment="分片序号，从 0 开始"),
+    Column("operation_key", String(128), nullable=False, comment="与消息一起写入发件箱的任务的操作键"),
+    _id("queue_id", comment="该任务所在队列的标识；空串表示本库唯一有接收方的队列"),
+    Column("message_id", String(128), nullable=False, comment="Celery 的任务标识，引用本消息的任务都以它为 id 标签"),
+    Column("content", MEDIUMTEXT(), nullable=False, comment="消息 JSON 原文的一个分片，只含 ASCII 字符"),
+    _time("written_at", comment="写入时间，数据库时钟的 UTC"),
+    Index("by_time", "part", "written_at"),
+    comment="Result Inbox, version 7",
+    **_OPTIONS,
+)
+
+receiver_control: Final = Table(
+    "receiver_control",
+    metadata,
+    _id("slot", primary_key=True, comment="本行的随机标识，消息过期后本行由新消息复用"),
+    _id("queue_id", comment="目标队列的标识；空串表示本库唯一有接收方的队列"),
+    Column("mailbox", String(255), nullable=False, comment="命令所在的交换机名称，或回复所对应的请求标识"),
+    _id("message_id", comment="消息的随机标识，读取方据此只处理一次"),
+    Column("message", MEDIUMTEXT(), nullable=False, comment="消息的 JSON 原文"),
+    _time("created_at", comment="写入消息的时间，数据库时钟的 UTC"),
+    _time("expires_at", comment="此后消息不再被读取，本行可以复用或删除"),
+    Index("by_mailbox", "mailbox", "expires_at"),
+    Index("by_expiry", "expires_at"),
+    comment="Result Inbox, version 8",
+    **_OPTIONS,
+)
+
 SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
 """The expected shapes of the two tables that a receiver cannot work without."""
 
@@ -158,6 +208,15 @@ OUTBOX_SHAPE: Final = {receiver_outbox.name: expected_shape(receiver_outbox)}
 
 FENCE_SHAPE: Final = {receiver_fence.name: expected_shape(receiver_fence)}
 """The expected shape of the fence. Without this table, a running receiver does not notice a restore."""
+
+REVOCATIONS_SHAPE: Final = {receiver_revocations.name: expected_shape(receiver_revocations)}
+"""The expected shape of the revocations. Without this table, an application cannot revoke a task."""
+
+BODIES_SHAPE: Final = {receiver_bodies.name: expected_shape(receiver_bodies)}
+"""The expected shape of the large messages. Without this table, a message of Celery must fit into a payload."""
+
+CONTROL_SHAPE: Final = {receiver_control.name: expected_shape(receiver_control)}
+"""The expected shape of the control messages. Without this table, workers do not answer `celery inspect`."""
 
 PLATFORM_TABLES: Final = frozenset(
     {

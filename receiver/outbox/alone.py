@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,22 +16,24 @@ from receiver.inbox.names import DSN_VARIABLE
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
 from receiver.outbox.idle import insert_alone
-from receiver.outbox.insert import insert_for
+from receiver.outbox.insert import Write, insert_for
 
 _WAIT_S: Final = 10
 
 
-def commit(row: dict[str, Any], failure: type[Exception]) -> None:
+def commit(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Raises SettingsError and InvalidDSN, and `failure` after an error of the database. The task may then be there."""
     text = Environment(os.environ).secret(DSN_VARIABLE)
     try:
-        insert_alone(text, partial(_connect, text), partial(_insert, row), (pymysql.MySQLError,))
+        insert_alone(text, partial(_connect, text), partial(_insert, row, before), (pymysql.MySQLError,))
     except pymysql.MySQLError as error:
         raise failure(f"the outbox has not confirmed the task: {outbox_advice(error) or error}") from error
 
 
-def _insert(row: dict[str, Any], connection: Any) -> None:
+def _insert(row: dict[str, Any], before: Sequence[Write], connection: Any) -> None:
     with connection.cursor() as cursor:
+        for sql, values in before:
+            cursor.execute(sql, values)
         cursor.execute(insert_for(row), row)
     note_write()
 

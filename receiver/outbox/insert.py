@@ -9,7 +9,8 @@ its key, so the new task replaces it. What counts as the same task depends on wh
 """
 
 import hashlib
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -17,6 +18,13 @@ from orbit.protocol.json import strict
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.keys import DerivedKey
 from receiver.outbox.replayed import unchecked_reason
+
+Write: TypeAlias = tuple[str, Mapping[str, Any]]
+"""A statement that runs before a task's INSERT, on the same connection: SQL with `%(name)s`, and its parameters.
+
+It must be idempotent, because it is repeated after a lost connection. If the sender has no transaction, it commits by
+itself, so it can take effect without the task, but never the task without it.
+"""
 
 _DISCARDED: Final = "receiver_outbox.state = 'discarded'"
 _SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"

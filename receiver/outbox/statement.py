@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
     from receiver.handler.transaction import CallScope
+    from receiver.outbox.insert import Write
     from receiver.outbox.request import Options
 
 NOT_EXECUTED: Final = (
@@ -58,6 +59,10 @@ class TaskInsert(Insert):
 
 
 class _Query(TextClause):
+    inherit_cache = True
+
+
+class _Before(TextClause):
     inherit_cache = True
 
 
@@ -137,6 +142,12 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     return insert
 
 
+def statement_before(write: Write) -> TextClause:
+    """Return a statement that goes before a task's INSERT. A session chooses its engine as it does for the task."""
+    sql, values = write
+    return _Before(_named(sql)).bindparams(**{name: value for name, value in values.items() if f"%({name})s" in sql})
+
+
 class _Request:
     """Notices whether its statement was executed, because a task that is made and dropped would be lost in silence."""
 
@@ -183,7 +194,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
     With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
     """
-    if isinstance(context.invoked_statement, TaskInsert):
+    if isinstance(context.invoked_statement, TaskInsert | _Before):
         driver = context.root_connection.connection.driver_connection
         commits = driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False)
         if not commits:
@@ -213,7 +224,7 @@ def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return get_bind(session, *arguments, **options)
         except UnboundExecutionError as error:
-            if isinstance(options.get("clause"), TaskInsert | _Query):
+            if isinstance(options.get("clause"), TaskInsert | _Before | _Query):
                 binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
                 if len(engines := set(binds.values())) == 1:
                     return engines.pop()

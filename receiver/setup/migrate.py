@@ -28,7 +28,17 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.inbox.access import sql
-from receiver.inbox.schema import FENCE_SHAPE, OUTBOX_SHAPE, QUARANTINE_SHAPE, SHAPES, STATE_SHAPE, receiver_quarantine
+from receiver.inbox.schema import (
+    BODIES_SHAPE,
+    CONTROL_SHAPE,
+    FENCE_SHAPE,
+    OUTBOX_SHAPE,
+    QUARANTINE_SHAPE,
+    REVOCATIONS_SHAPE,
+    SHAPES,
+    STATE_SHAPE,
+    receiver_quarantine,
+)
 from receiver.setup.dialect import ddl_for
 
 if TYPE_CHECKING:
@@ -79,6 +89,9 @@ STEPS: Final[tuple[Step, ...]] = (
     Step(3, "create the table receiver_state", _read("3-state.sql"), STATE_SHAPE),
     Step(4, "create the table receiver_outbox", _read("4-outbox.sql"), OUTBOX_SHAPE),
     Step(5, "create the table 0_receiver_fence", _read("5-fence.sql"), FENCE_SHAPE),
+    Step(6, "create the table receiver_revocations", _read("6-revocations.sql"), REVOCATIONS_SHAPE),
+    Step(7, "create the table receiver_bodies", _read("7-bodies.sql"), BODIES_SHAPE),
+    Step(8, "create the table receiver_control", _read("8-control.sql"), CONTROL_SHAPE),
 )
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
