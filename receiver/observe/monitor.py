@@ -80,7 +80,7 @@ class Monitor:
         self._store = store
         self._quarantine = quarantine
         self._keeper = keeper
-        self._lanes = lanes
+        self.lanes = lanes
         self.hosts = lanes.hosts
         """What the receiver's connections know about the database's primary."""
         self.health = database
@@ -175,7 +175,7 @@ class Monitor:
 
     async def _summarise(self) -> Summary | None:
         try:
-            return await Outbox(self._lanes, self._store.scope["queue_id"], budget_s=ANSWER_S).summary() or Summary()
+            return await Outbox(self.lanes, self._store.scope["queue_id"], budget_s=ANSWER_S).summary() or Summary()
         except DatabaseError:
             return None
 
@@ -200,7 +200,7 @@ class Monitor:
             )
 
     def _collect(self, waiting: int | None) -> Iterator[Metric]:
-        counts, tally, load = self.consumer.counts, self.tally, self._lanes.load
+        counts, tally, load = self.consumer.counts, self.tally, self.lanes.load
         yield metrics.counter(
             "receiver_events_total",
             "Events by outcome.",
@@ -252,10 +252,10 @@ class Monitor:
             self._keeper.failed,
         )
         yield metrics.counter(
-            "receiver_commits_total", "Transactions that the database confirmed.", self._lanes.tally.committed
+            "receiver_commits_total", "Transactions that the database confirmed.", self.lanes.tally.committed
         )
         yield metrics.counter(
-            "receiver_commit_unconfirmed_total", "COMMITs that got no answer.", self._lanes.tally.unconfirmed
+            "receiver_commit_unconfirmed_total", "COMMITs that got no answer.", self.lanes.tally.unconfirmed
         )
         yield metrics.gauge(
             "receiver_unconfirmed_events",
@@ -292,5 +292,5 @@ class Monitor:
             {"writing": load.writing, "reading": load.reading, "free": load.free},
             "state",
         )
-        yield metrics.counter("receiver_db_connects_total", "Database connections opened.", self._lanes.tally.opened)
+        yield metrics.counter("receiver_db_connects_total", "Database connections opened.", self.lanes.tally.opened)
         yield metrics.gauge("receiver_build_info", "1, with the version.", {version("result-inbox"): 1}, "version")

@@ -71,7 +71,7 @@ def row_of(
             raise InvalidRequest(f"{name}: must be a str, not {type(value).__name__}")
     try:
         parse_key(key, "key")
-        queue_id = _queue(queue_id, configured_queue)
+        queue_id = queue_for(queue_id, configured_queue)
         text = _written(task_of(_ANY_QUEUE, handler, payload, **given))
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
@@ -127,7 +127,8 @@ def _opening(queue_id: str) -> str:
     return f'{{"queue_id":"{queue_id}",'
 
 
-def _queue(given: str | None, configured: str | None) -> str:
+def queue_for(given: str | None, configured: str | None) -> str:
+    """Return the id of the queue that the caller means, or NO_QUEUE. `configured` is that of Django's settings."""
     if given is not None:
         return typed_id(str(given), "queue_id")
     if (call := CURRENT.get()) is not None:
