@@ -17,6 +17,7 @@ from kombu.serialization import prepare_accept_content
 from kombu.utils import json
 from msgspec import Raw
 
+from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.celery import steps
@@ -31,10 +32,17 @@ CARRIER: Final = "celery.other-queue"
 task, which would not be enough for each task in each queue."""
 ANNOUNCE: Final = "celery.announce"
 """The task that tells Celery of an end which its tracer has not seen."""
+LARGE: Final = "celery.large"
+"""The name of all calls whose message is in `receiver_bodies`."""
+LARGE_ANNOUNCE: Final = "celery.announce-large"
+"""The name of an announcement whose message is there."""
+STORED: Final = "stored"
+"""The member by which a payload refers to such a message."""
 
 MAPS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
 
+_BODY_BYTES: Final = 16 * 1024 * 1024
 _ATTEMPTS: Final = 10
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
@@ -61,9 +69,9 @@ def queue_of(celery: Any, name: str) -> str:
     routes = [one for one in celery.amqp.routes if isinstance(one, MapRoute)]
     own = getattr(celery.tasks.get(name), "queue", None)
     with suppress(QueueNotFound):
-        return str(
-            Router(routes, celery.amqp.queues, app=celery).route({"queue": own} if own else {}, name)["queue"].name
-        )
+        router = Router(routes, celery.amqp.queues, app=celery)
+        route = router.route({"queue": own} if own else {}, name)
+        return str(route["queue"].name)
     return str(celery.conf.task_default_queue)
 
 
@@ -99,24 +107,39 @@ def message_in(payload: bytes) -> Message:
 def submission(celery: Any, message: Message) -> Submission:
     """Return the task for a message. Raises InvalidRequest."""
     headers, queue = message["headers"], message["queue"]
+    _check_size(message)
     for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
-    task, own_queue = celery.tasks.get(headers["task"]), queue == queue_of(celery, headers["task"])
+    task = celery.tasks.get(headers["task"])
     # Without a definition, nothing says that a second attempt is safe.
     again = any(getattr(task, one, False) for one in ("acks_late", "retry_on_worker_lost"))
     options: Options = {"idempotent": again, "priority": _priority(celery, message["properties"])}
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
-    if has_body := body_in(celery, message) is not None:
+    has_body = body_in(celery, message) is not None
+    if has_body:
         options |= exactly_once.OPTIONS
     running = steps.RUNNING.get()
     if running and steps.is_successor(headers, running.request):
         message = message | {steps.LINEAGE: running.lineage}
-    key = (running and running.key_of(_step_id(message), queue)) or key_for(name_of(headers["task"]))
-    made = _task(None if own_queue else CARRIER, message, options, key)
+    step_key = running.key_of(_step_id(message), queue) if running else None
+    key = step_key or key_for(name_of(headers["task"]))
+    shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
+    made = _task(shared_name, message, options, key)
     if has_body:
         exactly_once.check_fits(made.handler, PAYLOAD_VERSION, made.payload)
     return made
+
+
+def _check_size(message: Message) -> None:
+    size = len(message["body"])
+    if message["properties"]["body_encoding"] == "base64":
+        size = size * 3 // 4
+    if size > _BODY_BYTES:
+        raise InvalidRequest(
+            f"message of {message['headers']['task']}: has {size} bytes, but at most {_BODY_BYTES} are allowed; store"
+            " the data elsewhere, and pass its key"
+        )
 
 
 def _step_id(message: Message) -> str:
@@ -138,7 +161,8 @@ def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> 
 
 
 def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
-    return _task(ANNOUNCE, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
+    name = LARGE_ANNOUNCE if STORED in message else ANNOUNCE
+    return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
 
 
 def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
@@ -157,10 +181,12 @@ def received(message: Message, accept: Iterable[str], *, redelivered: bool = Fal
 
 def _task(shared_name: str | None, message: Message, options: Options, key: str) -> Submission:
     """Celery's time limits are the worker's business. Without `idempotent`, attempts are only for tasks not begun."""
-    name, labels = name_of(message["headers"]["task"]), {"id": str(message["headers"]["id"])[:128]}
+    name = name_of(message["headers"]["task"])
+    labels = {"id": str(message["headers"]["id"])[:128]}
     common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
     if shared_name:
-        labels["task"], common["version"] = name, version_of(message["queue"])
+        labels["task"] = name
+        common["version"] = version_of(message["queue"])
     if isinstance(key, DerivedKey):
         labels[DIGEST_LABEL] = hashlib.sha256(_lasting_part(message).encode()).hexdigest()
     payload = Raw(json.dumps(message).encode())
@@ -172,7 +198,8 @@ def _lasting_part(message: Message) -> str:
     end = message.get("end")
     if message["headers"]["task"] == steps.UNLOCK or (end and "error" in end):
         return ""  # the arguments of the first are ids, and the second only says that the task is given up
-    return _ADDRESS.sub(">", ascii((_own_payload(message)[:2], end)))
+    arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
+    return _ADDRESS.sub(">", ascii((arguments, end)))
 
 
 def _own_payload(message: Message) -> Any:
@@ -183,4 +210,5 @@ def _own_payload(message: Message) -> Any:
 def _priority(celery: Any, properties: Mapping[str, Any]) -> int:
     """An application that was written for Redis means 0 as the highest priority, and one for RabbitMQ as the lowest."""
     priority = max(0, min(9, int(properties.get("priority") or 0)))
-    return 9 - priority if re.match(r"\W*(redis|sentinel|valkey)", str(celery.conf.broker_write_url)) else priority
+    was_redis = re.match(r"\W*(redis|sentinel|valkey)", str(celery.conf.broker_write_url))
+    return 9 - priority if was_redis else priority

@@ -6,13 +6,14 @@ The modules that write are imported late: a sender with Django loads no SQLAlche
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
+from receiver.celery import large
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -23,7 +24,7 @@ from receiver.outbox.insert import Write, by_payload
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
-    from sqlalchemy import Connection
+    from sqlalchemy import Connection, Executable
     from sqlalchemy.orm import Session
 
     from receiver.celery.messages import Message, Submission
@@ -105,19 +106,24 @@ def _commit_at_once(celery: Any, message: Message) -> None:
         ORIGIN.reset(token)
     # In an empty context, because a result function may not write through another connection, and this one is meant.
     if is_configured():
+        from receiver.django.outbox import row_in_project
         from receiver.django.sending import send_alone
 
-        Context().run(send_alone, _row_in_project(task), OperationalError)
+        row, parts = _rows(task, row_in_project)
+        Context().run(send_alone, row, OperationalError, parts)
     else:
         from receiver.outbox.alone import commit
 
-        Context().run(commit, by_payload(row_of(*task), task.key), OperationalError)
+        row, parts = _rows(task, row_of)
+        Context().run(commit, row, OperationalError, parts)
 
 
-def _row_in_project(task: Submission) -> dict[str, Any]:
-    from receiver.django.outbox import row_in_project
-
-    return by_payload(row_in_project(*task), task.key)
+def _rows(task: Submission, make_row: Callable[..., dict[str, Any]]) -> tuple[dict[str, Any], list[Write]]:
+    """Return the task's row for the outbox, and the statements that store its message if that is large."""
+    if not large.is_large(task):
+        return by_payload(make_row(*task), task.key), []
+    row = by_payload(make_row(*large.by_reference(task)), task.key)
+    return row, large.inserts_of(task, row["queue_id"])
 
 
 def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
@@ -126,28 +132,42 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
     Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
     """
     call, session = CURRENT.get(), _SESSION.get()
-    if call is not None and call.dbapi.on_loop and session is None:
+    if session is not None:
+        _write_in_session(session, task, before)
+    elif call is not None and call.dbapi.on_loop:
         raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
-    if session is None and is_configured():
+    elif is_configured():
         from receiver.django import sending
+        from receiver.django.outbox import row_in_project
 
-        sending.send(_row_in_project(task), OperationalError, before)
-        return
-    row = by_payload(row_of(*task), task.key)
-    if session is None and call is None:
+        row, parts = _rows(task, row_in_project)
+        sending.send(row, OperationalError, [*before, *parts])
+    elif call is not None:
+        for statement in statements(task, before):
+            call.sync_transaction.execute(statement)
+    else:
         from receiver.outbox.alone import commit
 
-        commit(row, OperationalError, before)
-        return
+        row, parts = _rows(task, row_of)
+        commit(row, OperationalError, [*before, *parts])
+
+
+def statements(task: Submission, before: Sequence[Write] = ()) -> Iterator[Executable]:
+    """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
     from receiver.outbox.statement import statement_before, statement_of
 
-    transaction = session or call.sync_transaction  # type: ignore[union-attr]
-    for one in before:
-        transaction.execute(statement_before(one))
-    result = transaction.execute(statement_of(row))
+    row, parts = _rows(task, row_of)
+    yield from map(statement_before, [*before, *parts])
+    yield statement_of(row)
+
+
+def _write_in_session(session: Any, task: Submission, before: Sequence[Write]) -> None:
+    from receiver.celery import uncommitted
+
+    for statement in statements(task, before):
+        result = session.execute(statement)
     # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
     # not name its connection.
-    if call is None and hasattr(result, "connection"):
-        from receiver.celery import uncommitted  # a sender with Django loads no SQLAlchemy
-
-        uncommitted.watch(session, result.connection, (task.options.get("labels") or {}).get("task", task.handler))
+    if CURRENT.get() is None and hasattr(result, "connection"):
+        labels = task.options.get("labels") or {}
+        uncommitted.watch(session, result.connection, labels.get("task", task.handler))

@@ -7,18 +7,19 @@ forks afterwards would give that connection to all its workers, and they would r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
 from asgiref.sync import AsyncToSync
-from django.db import InterfaceError, OperationalError, connections
+from django.db import Error, InterfaceError, OperationalError, connections
 
 from receiver.django import outbox
 from receiver.django.installed import alias
-from receiver.outbox.idle import insert_alone
+from receiver.inbox.outbox_errors import outbox_advice
+from receiver.outbox.idle import fetch_on, insert_alone
 from receiver.outbox.insert import Write
 
 _BUSY_S: Final = 10
@@ -59,6 +60,14 @@ def commit(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
     _commit_on_own_connection(row, before)
 
 
+def fetch_alone(query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
+    """Return the rows of a query, read on a connection of our own. Raises `failure` after an error of the database."""
+    try:
+        return insert_alone(_database(), _connect, partial(fetch_on, query, values), _LOST)
+    except Error as error:
+        raise failure(outbox_advice(error) or str(error)) from error
+
+
 def _write(row: dict[str, Any], failure: type[Exception], before: Sequence[Write]) -> None:
     if outbox.in_transaction():
         outbox.write(row, before)
@@ -90,9 +99,12 @@ def _on_loop() -> bool:
 
 
 def _commit_on_own_connection(row: dict[str, Any], before: Sequence[Write]) -> None:
+    insert_alone(_database(), _connect, partial(outbox.insert, row, before=before), _LOST)
+
+
+def _database() -> tuple[object, ...]:
     settings = connections.settings[alias()]
-    database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # Django's tests change the name
-    insert_alone(database, _connect, partial(outbox.insert, row, before=before), _LOST)
+    return tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # Django's tests change the name
 
 
 def _connect() -> Any:

@@ -166,11 +166,12 @@ receiver_revocations: Final = Table(
 receiver_bodies: Final = Table(
     "receiver_bodies",
     metadata,
-    Column("sha256", String(64), primary_key=True, nullable=False, comment="完整消息的 SHA-256，任务通过它引用消息"),
+    Column(
+        "sha256", String(64), primary_key=True, nullable=False, comment="操作键与完整消息的 SHA-256，任务通过它引用消息"
+    ),
     Column("part", INTEGER(unsigned=True), primary_key=True, nullable=False, comment="分片序号，从 0 开始"),
     Column("operation_key", String(128), nullable=False, comment="与消息一起写入发件箱的任务的操作键"),
     _id("queue_id", comment="该任务所在队列的标识；空串表示本库唯一有接收方的队列"),
-    Column("message_id", String(128), nullable=False, comment="Celery 的任务标识，引用本消息的任务都以它为 id 标签"),
     Column("content", MEDIUMTEXT(), nullable=False, comment="消息 JSON 原文的一个分片，只含 ASCII 字符"),
     _time("written_at", comment="写入时间，数据库时钟的 UTC"),
     Index("by_time", "part", "written_at"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from orbit.runtime.settings import Environment
 from receiver.inbox.names import DSN_VARIABLE
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
-from receiver.outbox.idle import insert_alone
+from receiver.outbox.idle import fetch_on, insert_alone
 from receiver.outbox.insert import Write, insert_for
 
 _WAIT_S: Final = 10
@@ -28,6 +28,15 @@ def commit(row: dict[str, Any], failure: type[Exception], before: Sequence[Write
         insert_alone(text, partial(_connect, text), partial(_insert, row, before), (pymysql.MySQLError,))
     except pymysql.MySQLError as error:
         raise failure(f"the outbox has not confirmed the task: {outbox_advice(error) or error}") from error
+
+
+def fetch(query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
+    """Return the rows of a query, read on the same connections. Raises as `commit` does."""
+    text = Environment(os.environ).secret(DSN_VARIABLE)
+    try:
+        return insert_alone(text, partial(_connect, text), partial(fetch_on, query, values), (pymysql.MySQLError,))
+    except pymysql.MySQLError as error:
+        raise failure(outbox_advice(error) or str(error)) from error
 
 
 def _insert(row: dict[str, Any], before: Sequence[Write], connection: Any) -> None:

@@ -6,10 +6,12 @@ They are kept by process id, because a server such as uWSGI forks without runnin
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
 from queue import Empty, Full, LifoQueue
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
 
 _IDLE_MOST: Final = 8
 _idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
@@ -19,9 +21,9 @@ _idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
 def insert_alone(
     database: Hashable,
     connect: Callable[[], Any],
-    insert: Callable[[Any], object],
+    insert: Callable[[Any], T],
     errors: tuple[type[Exception], ...],
-) -> None:
+) -> T:
     """Call `insert` with an idle connection to `database`, or with a new one. Raises what the two functions raise.
 
     After one of `errors`, there is a second try with a new connection. It has the same key, so it also settles an
@@ -34,7 +36,7 @@ def insert_alone(
             with suppress(Empty):
                 connection = None if last else idle.get_nowait()
             connection = connection or connect()
-            insert(connection)
+            result = insert(connection)
             with suppress(Full):
                 idle.put_nowait(connection)
                 connection = None
@@ -42,8 +44,16 @@ def insert_alone(
             if last:
                 raise
         else:
-            return
+            break
         finally:
             if connection is not None:
                 with suppress(*errors):
                     connection.close()
+    return result
+
+
+def fetch_on(query: str, values: Mapping[str, Any], connection: Any) -> list[tuple[Any, ...]]:
+    """Return the rows of a query on such a connection."""
+    with connection.cursor() as cursor:
+        cursor.execute(query, values)
+        return list(cursor.fetchall())

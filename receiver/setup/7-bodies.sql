@@ -2,11 +2,10 @@
 --
 -- A message is stored in parts, so that no statement and no line of a dump needs a larger packet than the outbox does.
 CREATE TABLE receiver_bodies (
-    sha256 VARCHAR(64) NOT NULL COMMENT '完整消息的 SHA-256，任务通过它引用消息',
+    sha256 VARCHAR(64) NOT NULL COMMENT '操作键与完整消息的 SHA-256，任务通过它引用消息',
     part INT UNSIGNED NOT NULL COMMENT '分片序号，从 0 开始',
     operation_key VARCHAR(128) NOT NULL COMMENT '与消息一起写入发件箱的任务的操作键',
     queue_id VARCHAR(32) NOT NULL COMMENT '该任务所在队列的标识；空串表示本库唯一有接收方的队列',
-    message_id VARCHAR(128) NOT NULL COMMENT 'Celery 的任务标识，引用本消息的任务都以它为 id 标签',
     content MEDIUMTEXT NOT NULL COMMENT '消息 JSON 原文的一个分片，只含 ASCII 字符',
     written_at DATETIME(6) NOT NULL COMMENT '写入时间，数据库时钟的 UTC',
     PRIMARY KEY (sha256, part),

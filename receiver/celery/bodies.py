@@ -1,0 +1,70 @@
+"""Read the message that a reference stands for, in the thread or the process that runs its task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
+
+from kombu.exceptions import OperationalError
+from kombu.utils import json
+from msgspec import Raw
+
+from orbit.runtime.logs import get_logger
+from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
+from receiver.celery import large
+from receiver.celery.messages import STORED, message_in
+from receiver.django.installed import is_configured
+from receiver.outbox import alone
+
+Handler: TypeAlias = Callable[[Raw, TaskContext], object]
+
+_PARTS: Final = "SELECT CAST(content AS BINARY) FROM receiver_bodies WHERE sha256 = %(sha256)s ORDER BY part"
+
+_log: Final = get_logger(__name__)
+
+
+def running(run: Handler) -> Handler:
+    """Return a handler for references, which calls `run` with the whole payload."""
+
+    def run_large(payload: Raw, context: TaskContext) -> object:
+        text = _read(message_in(bytes(payload))[STORED])
+        if text is None:
+            raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
+        return run(Raw(text), context)
+
+    return run_large
+
+
+def announcing(announce: Handler) -> Handler:
+    """Like `running`, but Celery also hears of a task whose message is missing. Otherwise it would stay PENDING."""
+
+    def announce_large(payload: Raw, context: TaskContext) -> object:
+        reference = message_in(bytes(payload))
+        text = _read(reference[STORED])
+        message = large.without_arguments(reference) if text is None else message_in(text)
+        if "end" in reference:  # the rows are those of the task that has ended
+            message["end"] = reference["end"]
+        return announce(Raw(json.dumps(message).encode()), context)
+
+    return announce_large
+
+
+def _read(stored: Mapping[str, Any]) -> bytes | None:
+    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
+    values = {"sha256": stored["sha256"]}
+    try:
+        if is_configured():
+            from receiver.django.sending import fetch_alone
+
+            rows = fetch_alone(_PARTS, values, OperationalError)
+        else:
+            rows = alone.fetch(_PARTS, values, OperationalError)
+    except OperationalError as error:
+        _log.warning("large message not read", key=stored["key"], reason=str(error))
+        raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run
+    text = b"".join(part for (part,) in rows)
+    if large.digest_of(stored["key"], text) != stored["sha256"]:
+        todo = "restore its rows of receiver_bodies and retry the task, or send it again"
+        _log.error("large message missing", key=stored["key"], todo=todo)
+        return None
+    return text
