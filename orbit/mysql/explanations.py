@@ -83,6 +83,11 @@ _BY_KIND: Final = {
     ),
 }
 
+_NOT_IN_TIME: Final = (
+    "the work was not done in time",
+    "try again, and if it repeats, check that MySQL can be reached, and look for long transactions and a high load",
+)
+
 READ_ONLY: Final = f"the server is read-only; {_WRITER}"
 
 
@@ -95,6 +100,8 @@ def explanation(errno: int | None, kind: str, detail: str = "") -> str:
     """Return what has happened and what to do. `kind` is a `Kind`, and `detail` a fixed text or empty."""
     known = _BY_NUMBER if kind == "data" else _BY_NUMBER | _OF_OCEANBASE  # on OceanBase, none of them is about data
     happened, todo = known.get(errno, _BY_KIND[kind])
+    if kind == "retry" and errno is None:  # the server has said nothing, so it may as well be down
+        happened, todo = _NOT_IN_TIME
     if kind == "unconfirmed" and errno in known:  # no number says what has become of the transaction
         happened = f"{happened}, and {_BY_KIND[kind][0]}"
     number = "" if errno is None else f" (error {errno})"
