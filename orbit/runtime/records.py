@@ -27,6 +27,12 @@ def is_ours(name: str) -> bool:
     return name.partition(".")[0] in {"orbit", "receiver"}
 
 
+def all_handlers() -> list[logging.Handler]:
+    """Return the handlers of all loggers."""
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    return [handler for logger in loggers for handler in getattr(logger, "handlers", ())]
+
+
 def enable_loggers() -> None:
     """Switch this project's loggers on again, because `dictConfig` by default disables all that exist before it."""
     for name, logger in tuple(logging.root.manager.loggerDict.items()):

@@ -13,6 +13,7 @@ from weakref import WeakSet
 import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
+from orbit.runtime.process.pairs import private_pair
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -58,7 +59,7 @@ class Child:
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
         """Start the process, with `variables` as its environment. Raises OSError."""
-        self._link, theirs = socket.socketpair()
+        self._link, theirs = private_pair()
         close_in_forks(self._link)
         close_in_forks(theirs)
         self._link.setblocking(True)

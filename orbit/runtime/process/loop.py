@@ -19,17 +19,16 @@ def run(
 ) -> T:
     """Like `asyncio.run`, but wait at most REST_S for tasks that ignore their cancellation, and for no thread.
 
-    `asyncio.run` waits for both without a limit, for example for a thread that asks a name server.
+    `asyncio.run` waits for both without a limit, for example for a thread that asks a name server. It also replaces the
+    loop that the application has set for this thread, which tasks in child processes get from `get_event_loop`.
     """
     loop = new_loop()
-    asyncio.set_event_loop(loop)
     try:
         return loop.run_until_complete(work)
     finally:
         try:
             loop.run_until_complete(_end_rest())
         finally:
-            asyncio.set_event_loop(None)
             loop.close()
 
 

@@ -7,5 +7,5 @@ imported code's memory, and has the worker's code even after a deploy has change
 killing, by times in shared memory. So no child outlives its lease, even if the worker is frozen or killed.
 
 `children` is the worker's side, `server` and `child` are the two other processes, and `messages` is what they exchange.
-`limits` lets a handler set times of its own.
+`limits` lets a handler set times of its own. `inherited` and `loops` mend what a fork cannot use as it is.
 """

@@ -9,6 +9,7 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit.runtime.process.pairs import private_pair
 from orbit.sdk.runner.rules import CLEANUP_S
 
 if TYPE_CHECKING:
@@ -99,6 +100,10 @@ class Times:
         """Set the handler's own limits, by default to never."""
         self.soft[slot], self.hard[slot] = soft_at, hard_at
 
+    def has_task(self, slot: int) -> bool:
+        """Whether a lease limits the child. For a task that was told to stop, that lasts until the child is gone."""
+        return self.interrupt[slot] < math.inf
+
     def interrupt_at(self, slot: int) -> float:
         """Return when the child is to be interrupted, for any reason."""
         return min(self.interrupt[slot], self.hard[slot])
@@ -114,7 +119,7 @@ class Times:
 
 def socket_pair() -> tuple[socket.socket, socket.socket]:
     """Return the worker's end, which never blocks, and the other end, which has no time limit."""
-    ours, theirs = socket.socketpair()
+    ours, theirs = private_pair()
     ours.setblocking(False)
     theirs.setblocking(True)  # the application may have set a default timeout
     return ours, theirs

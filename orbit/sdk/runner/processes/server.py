@@ -12,7 +12,7 @@ import struct
 import sys
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
 from traceback import print_tb
@@ -23,7 +23,8 @@ from orbit.runtime.process.lifetime import SIGNALS
 from orbit.runtime.process.native import is_patched
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.processes.family import adopt_orphans, die_with_parent, groups_below, kill_group
-from orbit.sdk.runner.processes.inherited import disconnect, unqueue_logs
+from orbit.sdk.runner.processes.inherited import disconnect, tell_multiprocessing, unqueue_logs
+from orbit.sdk.runner.processes.loops import idle_loops, renew
 from orbit.sdk.runner.processes.messages import Exit, Times, frame, socket_pair
 
 INTERRUPT: Final[int] = getattr(signal, "SIGUSR1", 0)
@@ -32,8 +33,9 @@ ALARM: Final[int] = getattr(signal, "SIGUSR2", 0)
 """The signal for a handler's own soft limit. A child only gets it if it has set one."""
 
 _REQUEST: Final = struct.Struct("i")
-"""The slot that needs a child, or `_LOOK`."""
+"""The slot that needs a child, or `_LOOK` or `_END`."""
 _LOOK: Final = -1
+_END: Final = -2
 _LAST_S: Final = 1.0
 """How long the server waits at its end. It may not kill a program of another user, and one can hang in the kernel."""
 
@@ -59,15 +61,18 @@ Serve: TypeAlias = Callable[[Links, Times, int], None]
 class ForkServer:
     """The worker's handle of its fork server. `link` has a message `Exit` for each child."""
 
-    def __init__(self, slots: int, serve: Serve) -> None:
-        """Fork the server. Raises InvalidConfiguration and OSError."""
+    def __init__(self, slots: int, serve: Serve, *, keeps_programs: bool = False) -> None:
+        """Fork the server. Raises InvalidConfiguration and OSError.
+
+        With `keeps_programs`, what finished tasks have left running outlives their child, and the worker's orderly end.
+        """
         if not hasattr(os, "fork") or is_patched("threading"):
             raise InvalidConfiguration("processes: they need fork(), so they work neither on Windows nor with gevent")
         self.slots, self.times = slots, Times(slots)
         self.link, theirs = socket_pair()
         worker = os.getpid()
         with theirs, _outside_task():
-            self._pid = _fork(lambda: _Server(theirs, self.times, serve, worker).run())
+            self._pid = _fork(lambda: _Server(theirs, self.times, serve, worker, keeps_programs).run())
         _allow_descriptors(slots * len(Links._fields))
 
     def start_child(self, slot: int) -> tuple[Links, ExitStack]:
@@ -97,6 +102,8 @@ class ForkServer:
 
     def close(self) -> None:
         """End the server and all children, which takes milliseconds."""
+        with suppress(OSError):
+            self.link.send(_REQUEST.pack(_END))
         with suppress(OSError):
             self.link.shutdown(socket.SHUT_RDWR)  # other forks of the worker may have this socket too
         self.link.close()
@@ -159,8 +166,12 @@ def _ignore(*_: object) -> None:
 
 
 class _Server:
-    def __init__(self, link: socket.socket, times: Times, serve: Serve, worker: int) -> None:
+    def __init__(self, link: socket.socket, times: Times, serve: Serve, worker: int, keeps_programs: bool) -> None:
         self._link, self._times, self._serve, self._worker = link, times, serve, worker
+        self._keeps_programs = keeps_programs
+        self._ends_in_order = False
+        """Whether the worker itself has asked for the end, after that of all children."""
+        self._loops: Sequence[asyncio.AbstractEventLoop] = ()
         self._slots: dict[int, int] = {}
         """By process id."""
         self._interrupted: set[int] = set()
@@ -188,7 +199,8 @@ class _Server:
         except (EOFError, ConnectionError):
             pass
         finally:
-            self._kill_all()
+            if not (self._keeps_programs and self._ends_in_order):
+                self._kill_all()
 
     def _kill_all(self) -> None:
         """Kill until nothing is left, because a look can miss a program whose parent is just ending."""
@@ -212,6 +224,7 @@ class _Server:
         adopt_orphans()
         disconnect(keep=self._link.fileno())
         unqueue_logs()
+        self._loops = idle_loops()
         gc.freeze()  # a collection writes to each object, so that each child would get its own copy
 
     def _enforce(self) -> float:
@@ -240,12 +253,17 @@ class _Server:
         for group in {pid, *self._groups.pop(pid, ())}:
             kill_group(group)
 
+    def _was_cut_short(self, pid: int) -> bool:
+        """Whether a child has ended in a task, or after one that had to stop."""
+        return pid in self._interrupted or self._times.has_task(self._slots[pid])
+
     def _reap(self) -> None:
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 pid, status = ended
                 if pid in self._slots:
-                    self._kill(pid)
+                    if not self._keeps_programs or self._was_cut_short(pid):
+                        self._kill(pid)
                     notice = Exit(self._slots.pop(pid), os.waitstatus_to_exitcode(status), pid in self._killed)
                     self._interrupted.discard(pid)
                     self._killed.discard(pid)
@@ -256,6 +274,9 @@ class _Server:
         if not request:
             raise EOFError
         (slot,) = _REQUEST.unpack(request)
+        if slot == _END:
+            self._ends_in_order = not self._slots
+            raise EOFError
         if slot == _LOOK:
             return
         self._times.set_own(slot)  # a child that was killed has left its limits
@@ -285,4 +306,7 @@ class _Server:
             os.set_inheritable(one, False)
         for link in (links.jobs, links.stops):
             link.setblocking(True)
+        for loop in self._loops:
+            renew(loop)
+        tell_multiprocessing()
         self._serve(links, self._times, slot)

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import json
 import logging
+import multiprocessing
 import os
 import queue
 import resource
@@ -225,13 +226,53 @@ async def test_signals_and_forks_work_in_a_child():
 
 async def test_a_child_does_not_share_the_workers_connections():
     runner = worker()
-    ours, peer = socket.socketpair()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        ours = socket.create_connection(server.getsockname())
+        peer, _ = server.accept()
     runner.handler("reads")(lambda _: ours.recv(10).decode())
     with ours, peer:
         peer.send(b"an answer")
         async with at_work(runner) as platform:
             assert await result(platform, "reads") == ""
         assert ours.recv(10) == b"an answer"
+
+
+async def test_children_use_an_event_loop_from_before_the_fork_side_by_side():
+    runner, both = worker(2), multiprocessing.get_context("fork").Barrier(2)
+    with closing(asyncio.new_event_loop()) as loop:
+
+        def use_loop():
+            loop.run_until_complete(loop.run_in_executor(None, time.sleep, 0.001))
+
+        @runner.handler("uses")
+        def uses(_):
+            both.wait()
+            return len([use_loop() for _ in range(100)])
+
+        await asyncio.to_thread(use_loop)  # so that its executor has a thread
+        async with at_work(runner) as platform:
+            assert await asyncio.gather(result(platform, "uses"), result(platform, "uses")) == [100, 100]
+
+
+@pytest.mark.long
+async def test_a_pipe_and_a_manager_of_multiprocessing_work_in_a_child():
+    runner = worker()
+    ours, theirs = multiprocessing.Pipe()
+    with ours, theirs, multiprocessing.get_context("spawn").Manager() as manager:
+        shared = manager.dict()
+        shared["rate"] = 7
+        runner.handler("sends")(lambda _: theirs.send(shared["rate"]))
+        async with at_work(runner) as platform:
+            await result(platform, "sends")
+        assert ours.recv() == 7
+
+
+async def test_the_programs_of_a_child_end_when_it_is_replaced():
+    runner = worker(max_tasks_per_child=1)
+    runner.handler("starts")(lambda _: os.posix_spawnp("sleep", ["sleep", "120"], os.environ))
+    async with at_work(runner) as platform:
+        program = await result(platform, "starts")
+        await until(lambda: not is_alive(program))
 
 
 async def test_a_child_that_cannot_start_takes_no_task(tmp_path, monkeypatch, caplog):
