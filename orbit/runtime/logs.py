@@ -4,7 +4,9 @@ Each record is one line, as JSON unless stderr is a terminal. Secrets are kept o
 suggest a credential or a body are dropped, values that are not plain scalars appear only as the name of their type, and
 exceptions appear as classes and positions without their texts (because a database error quotes the rejected row).
 
-The application's own logging stays as it is, and its handlers also get this project's warnings and errors.
+The application's records keep their whole message and traceback, and name the task that has logged them.
+
+The application's own handlers stay, and also get this project's warnings and errors.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.exceptions import is_a
 from orbit.runtime.process.streams import background_stderr
 from orbit.runtime.records import emit, enable_loggers, is_ours, logs_details
+from orbit.runtime.task_logs import bounded, escaped, indented, name_tasks_on_consoles, prints_to, task_members
 
 DENIED: Final = ("token", "password", "secret", "proof", "result", "payload", "dsn", "authorization")
 """A member is never logged if its name contains one of these words."""
@@ -34,6 +37,9 @@ DENIED: Final = ("token", "password", "secret", "proof", "result", "payload", "d
 FRAMES: Final = 12
 # These libraries log each request with its URL at INFO. The records of this project already say what happened.
 _QUIET: Final = ("httpx", "httpcore", "websockets", "asyncio", "aiomysql", "alembic")
+
+# These libraries report the exceptions of this project's own work, which can quote a row or a request.
+_USED_BY_US: Final = frozenset({*_QUIET, "concurrent", "sqlalchemy", "uvicorn"})
 
 _SCALARS: Final = (str, int, float)
 
@@ -63,8 +69,10 @@ class _Console(logging.StreamHandler[TextIO]):
         """Become the first handler of the root logger, and configure structlog unless the application has done so."""
         logging.root.handlers = [self, *(one for one in logging.root.handlers if not isinstance(one, _Console))]
         enable_loggers()
+        name_tasks_on_consoles()
         if not structlog.is_configured():
-            structlog.configure(self.steps, structlog.stdlib.BoundLogger, logger_factory=_FACTORY)
+            share, *others = self.steps
+            structlog.configure([share, _whole, *others], structlog.stdlib.BoundLogger, logger_factory=_FACTORY)
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether to write a record of `logging`. No record is written both here and by the application's console."""
@@ -80,12 +88,9 @@ class _Console(logging.StreamHandler[TextIO]):
 
     def consoles(self, name: str) -> list[logging.Handler]:
         """Return the application's handlers that print a logger's records. From now on they skip what is written."""
-        found = []
-        for one in _handlers(name):
-            with suppress(AttributeError, OSError, ValueError):  # it has no stream, or that has no descriptor
-                if cast("Any", one).stream.fileno() in self._descriptors:
-                    one.addFilter(_unwritten)
-                    found.append(one)
+        found = [one for one in _handlers(name) if prints_to(one, self._descriptors)]
+        for one in found:
+            one.addFilter(_unwritten)
         return found
 
 
@@ -115,6 +120,7 @@ def configure_logging(
     handler = _console = _Console(out, _LEVELS[level.lower()], (1, 2) if prints_data else (2,))
     common: list[Any] = [
         structlog.contextvars.merge_contextvars,
+        _name_task,
         structlog.stdlib.add_log_level,
         structlog.stdlib.add_logger_name,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -124,7 +130,7 @@ def configure_logging(
     renderer: list[Any] = [structlog.processors.EventRenamer("message"), _lead]
     renderer.append(_as_json if as_json else partial(_as_text, ConsoleRenderer(colors=False, event_key="message")))
     formatter = structlog.stdlib.ProcessorFormatter(
-        foreign_pre_chain=[_with_traceback, *common, _first_line],
+        foreign_pre_chain=[_with_traceback, _choose_text, *common],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderer],
     )
     handler.setFormatter(formatter)
@@ -297,10 +303,11 @@ def _as_json(_logger: Any, _method: str, record: _Record) -> str:
 
 
 def _as_text(render: ConsoleRenderer, logger: Any, method: str, record: _Record) -> str:
-    """At a terminal, a traceback has lines of its own. They are indented, so that none looks like a record."""
+    """At a terminal, the further lines of a message, and then a traceback, follow the line with the members."""
     trace = record.pop("traceback", None)
-    line = render(logger, method, record)
-    return f"{line}\n{trace}".replace("\n", "\n    ") if trace else line
+    record["message"], _, further = str(record["message"]).partition("\n")
+    parts = (render(logger, method, record), further, trace)
+    return indented(escaped("\n".join(str(part) for part in parts if part)))
 
 
 def _with_traceback(_logger: Any, _method: str, record: _Record) -> _Record:
@@ -331,10 +338,35 @@ def _denied(name: str) -> bool:
     return any(part in DENIED for part in name.lower().split("_"))
 
 
-def _first_line(_logger: Any, _method: str, record: _Record) -> _Record:
+def _name_task(_logger: Any, _method: str, record: _Record) -> _Record:
+    for name, value in task_members().items():
+        record.setdefault(name, value)
+    return record
+
+
+def _choose_text(logger: Any, method: str, record: _Record) -> _Record:
+    """Keep all of a record of `logging`, unless it may be about this project's own work."""
+    name = record["_record"].name
+    if is_ours(name) or (name.partition(".")[0] in _USED_BY_US and not logs_details()):
+        return _first_line(record)
+    return _whole(logger, method, record)
+
+
+def _whole(logger: Any, method: str, record: _Record) -> _Record:
+    if isinstance(message := record.get("event"), str):
+        record["event"] = bounded(message)
+    if (error := _error_of(record)) is not None:
+        given = record["exc_info"]
+        frames = given[2] if type(given) is tuple else error.__traceback__  # Celery passes a copy of the frames
+        _describe_exception(logger, method, record)
+        record["traceback"] = bounded("".join(traceback.format_exception(type(error), error, frames)).rstrip("\n"))
+    return record
+
+
+def _first_line(record: _Record) -> _Record:
     # On the following lines, asyncio writes the repr of a task's exception, which contains the database's text.
     message = str(record.get("event", ""))
-    record["event"] = message.splitlines()[0] if message else ""
+    record["event"] = bounded(message.splitlines()[0]) if message else ""
     return record
 
 

@@ -11,6 +11,7 @@ from orbit import tracing
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
+from orbit.runtime.task_logs import id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
@@ -239,8 +240,9 @@ def _facts(error: Exception) -> dict[str, Any]:
 
 
 def _about(entry: Entry) -> dict[str, str]:
-    """Return the key and the handler name of the event's task, as log fields by which people recognise the task."""
-    return {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
+    """Return the key, the handler name and the label `id`, as log fields by which people recognise the event's task."""
+    names = {name: value for name in ("key", "handler") if (value := getattr(entry.event, name))}
+    return names | id_label(entry.event.labels)
 
 
 def _report(

@@ -13,6 +13,7 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.runtime import lease_clock
 from orbit.runtime.records import emit
+from orbit.runtime.task_logs import enter_task
 from orbit.sdk.runner.handlers import (
     Cancelled,
     InvalidPayload,
@@ -55,7 +56,7 @@ def context_of(task: AssignedTask, attempt_id: str, deadline: float, cancelled: 
 
 
 class Invocation:
-    """Run its methods in the context `inside`, which has the span."""
+    """Run its methods in the context `inside`, which has the span, and names the task in logs."""
 
     def __init__(
         self,
@@ -82,6 +83,7 @@ class Invocation:
         self.rest: Awaitable[Any] | None = None
         """What the handler returned, if it must be awaited."""
         self.inside = contextvars.copy_context()
+        self.inside.run(enter_task, context.task_id, handler.capability.handler, context.labels)
         self._span = span
         if span is not None:
             self.inside.run(span.activate)

@@ -13,6 +13,7 @@ from orbit.runtime.process.lifetime import is_finishing, keep_exit_code, show_cr
 from orbit.runtime.process.loop import run
 from orbit.runtime.process.streams import background_stderr, occupy_closed
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
+from orbit.runtime.task_logs import name_tasks_on_consoles
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError
 from orbit.sdk.greenlets import separate_loops
@@ -73,6 +74,7 @@ class Program:
         background_stderr()
         show_crashes()
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        name_tasks_on_consoles()
         code: int | None = None
 
         def late(_signals: int) -> int | None:

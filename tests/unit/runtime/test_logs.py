@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+import structlog
 
 from orbit.runtime.logs import configure_logging, get_logger
+from orbit.runtime.task_logs import TEXT_MAX, about_task
 from tests.support.logs import forget_logging
 
 
@@ -147,3 +149,39 @@ def test_the_applications_handler_on_stdout_keeps_our_warnings_out_of_the_data(
         get_logger("receiver.x").warning("ours")
         logging.getLogger("shop").warning("theirs")
     assert capfd.readouterr().out == "theirs\n"
+
+
+@pytest.mark.parametrize("as_json", [True, False])
+@pytest.mark.parametrize("logger_of", [logging.getLogger, structlog.get_logger])
+def test_a_tasks_record_is_whole_named_bounded_and_escaped(monkeypatch, logger_of, as_json) -> None:
+    monkeypatch.setattr(logging.root, "handlers", [])
+    stream = io.StringIO()
+    configure_logging(stream=stream, as_json=as_json)
+    with about_task("task-7", "shop.report", {}):
+        logger_of("shop").error("rows:\nseventeen\x1b\x9b\u202e\r\ud800", exc_info=ValueError("x" * 10**6 + "the end"))
+    text = stream.getvalue()
+    assert all(part in text for part in ("seventeen", "the end", "task-7", "shop.report"))
+    assert len(text) < TEXT_MAX + 1000
+    assert text.replace("\n", "").isprintable()
+    assert all(line.startswith(" ") for line in text.splitlines()[1:])
+
+
+def test_our_own_record_in_a_task_names_it_and_hides_the_exceptions_text() -> None:
+    stream = io.StringIO()
+    configure_logging(stream=stream)
+    with about_task("task-7", "shop.report", {"id": "c1"}):
+        logging.getLogger("orbit.sdk").error("failed", exc_info=ValueError("hidden-value"))
+    logging.getLogger("orbit.sdk").error("later")
+    assert "hidden-value" not in stream.getvalue()
+    assert [one.get("id") for one in written(stream)] == ["c1", None]
+
+
+def test_only_the_applications_console_gets_the_tasks_name(monkeypatch, capfd) -> None:
+    other = io.StringIO()
+    with open(1, "w", closefd=False) as stdout:
+        monkeypatch.setattr(logging.root, "handlers", [logging.StreamHandler(stdout), logging.StreamHandler(other)])
+        configure_logging(stream=io.StringIO())
+        with about_task("task-7", "shop.report", {}):
+            logging.getLogger("shop").warning("rows:\n%d%%\x1b", 17)
+    assert capfd.readouterr().out == "shop.report[task-7]: rows:\n    17%\\x1b\n"
+    assert other.getvalue() == "rows:\n17%\x1b\n"
