@@ -42,8 +42,7 @@ def announcing(announce: Handler) -> Handler:
         reference = message_in(bytes(payload))
         text = _read(reference[STORED])
         message = large.without_arguments(reference) if text is None else message_in(text)
-        if "end" in reference:  # the rows are those of the task that has ended
-            message["end"] = reference["end"]
+        message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
         return announce(Raw(json.dumps(message).encode()), context)
 
     return announce_large

@@ -36,7 +36,20 @@ _INSERT: Final = (
 )
 
 # An application's own headers can have any size, so a reference has only these.
-_KEPT_HEADERS: Final = ("task", "id", "shadow", "retries", "eta", "root_id", "parent_id", "group", "ignore_result")
+_KEPT_HEADERS: Final = (
+    "task",
+    "id",
+    "shadow",
+    "retries",
+    "eta",
+    "expires",
+    "stamps",
+    "stamped_headers",
+    "root_id",
+    "parent_id",
+    "group",
+    "ignore_result",
+)
 _SHORTENED_HEADERS: Final = ("argsrepr", "kwargsrepr")
 _SHORTENED_LENGTH: Final = 1024
 
@@ -63,6 +76,8 @@ def by_reference(task: Submission) -> Submission:
         "queue": message["queue"],
         STORED: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
+    if "end" in message:
+        reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {"task": name_of(headers["task"])}
     changed: Options = {"labels": labels, "version": version_of(message["queue"])}
     handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
@@ -80,6 +95,9 @@ def inserts_of(task: Submission, queue_id: str) -> list[Write]:
 
 def without_arguments(reference: Mapping[str, Any]) -> Message:
     """Return a message by which Celery can still be told of a failure when the stored one is missing. Never run it."""
+    end = reference["end"]
+    if end["state"] == "SUCCEEDED":  # its value was in the rows
+        end = {"state": "FAILED", "code": MISSING}
     return {
         "headers": reference["headers"],
         "queue": reference["queue"],
@@ -88,5 +106,5 @@ def without_arguments(reference: Mapping[str, Any]) -> Message:
         "content-type": None,
         "content-encoding": None,
         "properties": {"body_encoding": None, "delivery_info": {}},
-        "end": {"state": "FAILED", "code": MISSING},
+        "end": end,
     }

@@ -27,6 +27,7 @@ from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
 from receiver.django.installed import is_embedded
 from receiver.embedded.child import EmbeddedFailed
+from receiver.inbox.access import Rows, if_migrated
 from receiver.inbox.state import CALL_S
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
@@ -55,6 +56,12 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 _OUTBOX: Final = Statement("SELECT 1 FROM receiver_outbox LIMIT 1")
+_FEATURES: Final = {
+    "receiver_revocations": "revoking tasks",
+    "receiver_bodies": "large messages of Celery",
+    "receiver_control": "Celery's remote control",
+}
+"""The tables that only one feature needs."""
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 _ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 
@@ -215,6 +222,16 @@ async def _database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: b
                 yield found
 
 
+async def _features(lane: Lane) -> AsyncIterator[Check]:
+    """Name the features whose tables cannot be read. That is no warning, because the application may use none."""
+    for table, feature in _FEATURES.items():
+        nothing = Statement(f"SELECT 1 FROM {table} LIMIT 0")  # noqa: S608 - a constant
+        if await if_migrated(Rows(lane, {}, CALL_S).fetch(nothing)) is None:
+            detail = f"not available, because {table} is missing, or the account may not read it"
+            todo = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
+            yield Check(State.OK, feature, detail, todo)
+
+
 async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
     """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
     try:
@@ -228,6 +245,8 @@ async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator
         if settings is not None:
             reason = await commits.obstacle(lane, settings.allowance)
             yield Check(State.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits")
+        async for found in _features(lane):
+            yield found
     if settings is not None and await _may_not_submit(settings):
         yield _NO_SUBMIT
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import UNSET
@@ -11,11 +12,12 @@ from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
-from orbit.sdk import OrbitClient
+from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
-from receiver.outbox.rows import Outbox
+from receiver.outbox.rows import CALL_S, Outbox
 from receiver.repair.prune.horizon import read_horizon
+from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
 from receiver.repair.verify.reading import Reader
 from receiver.restore.gone import Gone
@@ -41,6 +43,8 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
     # First, because a row of the outbox stays unless its task has a view.
     sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
+    if not dry_run:
+        run(_prune_leftovers(dsn, settings, older_than), variable)
     would = "would_remove" if dry_run else "removed"
     more = "" if sent is None else f" {would}_outbox_rows={sent}"
     if whole_tasks:
@@ -90,6 +94,31 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
                 raise
             say(f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it")
         return count
+
+
+async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-prune") as lane,
+        Lane(dsn, name="receiver-prune") as deleting,
+    ):
+        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
+        leftovers = Leftovers(client, lane, partial(deleting.run, budget_s=CALL_S))
+        try:
+            await leftovers.remove_control_messages()
+            await leftovers.remove_revocations(before)
+            await leftovers.remove_bodies(before)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            say(
+                f"old rows of receiver_revocations or receiver_bodies stay; set {PRUNE_DSN_VARIABLE} to an account with"
+                " SELECT and DELETE on both"
+            )
+        except HTTPError as error:
+            if error.code != ErrorCode.PERMISSION_DENIED:
+                raise
+            say("old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read")
 
 
 async def _note_losses(client: OrbitClient, settings: Settings) -> None:

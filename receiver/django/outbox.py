@@ -81,17 +81,21 @@ def write(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
 
 def insert(row: dict[str, Any], connection: Any, before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row on a connection of Django, with or without a transaction."""
+    execute([*before, (insert_for(row), row)], connection)
+    note_write()
+
+
+def execute(writes: Sequence[Write], connection: Any) -> None:
+    """Execute statements on a connection of Django, and add advice to their errors."""
     _require_mysql(connection)
     try:
         with connection.cursor() as cursor:
-            for sql, values in before:
+            for sql, values in writes:
                 cursor.execute(sql, values)
-            cursor.execute(insert_for(row), row)
     except DatabaseError as error:
         if advice := outbox_advice(error):
             error.args = (error.args[0], f"{advice} ({error.args[1]})")
         raise
-    note_write()
 
 
 def _require_mysql(connection: Any) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.inbox.outbox_errors import outbox_advice
-from receiver.outbox.idle import fetch_on, insert_alone
+from receiver.outbox.idle import fetch_on, insert_alone, transaction_on
 from receiver.outbox.insert import Write
 
 _BUSY_S: Final = 10
@@ -47,9 +47,9 @@ def send_alone(row: dict[str, Any], failure: type[Exception], before: Sequence[W
 def commit(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
     connection = connections[alias()]
-    if connection.connection is not None:
+    if connection.connection is not None and not before:  # several statements need a transaction of our own
         try:
-            outbox.insert(row, connection, before)
+            outbox.insert(row, connection)
         except _LOST:
             # Nobody replaces the connection of a process without requests, such as `celery beat`. The next try has the
             # same key, so it also settles an INSERT that got no answer.
@@ -99,7 +99,11 @@ def _on_loop() -> bool:
 
 
 def _commit_on_own_connection(row: dict[str, Any], before: Sequence[Write]) -> None:
-    insert_alone(_database(), _connect, partial(outbox.insert, row, before=before), _LOST)
+    def insert(connection: Any) -> None:
+        with transaction_on(connection) if before else nullcontext():
+            outbox.insert(row, connection, before)
+
+    insert_alone(_database(), _connect, insert, _LOST)
 
 
 def _database() -> tuple[object, ...]:

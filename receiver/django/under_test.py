@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import sys
+from typing import Final
 
 from django.db import connections
 
 from receiver.django.installed import alias, is_test_database
+
+_OF_TASKS: Final = frozenset({"receiver_outbox", "receiver_bodies", "receiver_revocations"})
 
 
 def create_test_tables(using: str, **_: object) -> None:
@@ -22,8 +25,8 @@ def empty_test_outbox(using: str, **_: object) -> None:
     connection = connections[using]
     if is_under_test(using):
         with connection.cursor() as cursor:
-            if "receiver_outbox" in connection.introspection.table_names(cursor):
-                cursor.execute("DELETE FROM receiver_outbox")
+            for table in _OF_TASKS.intersection(connection.introspection.table_names(cursor)):
+                cursor.execute(f"DELETE FROM {table}")  # noqa: S608 - a constant
 
 
 def is_under_test(using: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from orbit.runtime.settings import Environment
 from receiver.inbox.names import DSN_VARIABLE
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
-from receiver.outbox.idle import fetch_on, insert_alone
+from receiver.outbox.idle import fetch_on, insert_alone, transaction_on
 from receiver.outbox.insert import Write, insert_for
 
 _WAIT_S: Final = 10
@@ -40,7 +41,7 @@ def fetch(query: str, values: Mapping[str, Any], failure: type[Exception]) -> li
 
 
 def _insert(row: dict[str, Any], before: Sequence[Write], connection: Any) -> None:
-    with connection.cursor() as cursor:
+    with transaction_on(connection) if before else nullcontext(), connection.cursor() as cursor:
         for sql, values in before:
             cursor.execute(sql, values)
         cursor.execute(insert_for(row), row)

@@ -6,8 +6,8 @@ They are kept by process id, because a server such as uWSGI forks without runnin
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Hashable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from queue import Empty, Full, LifoQueue
 from typing import Any, Final, TypeVar
 
@@ -50,6 +50,15 @@ def insert_alone(
                 with suppress(*errors):
                     connection.close()
     return result
+
+
+@contextmanager
+def transaction_on(connection: Any) -> Iterator[None]:
+    """Commit a block's statements together. After an error, `insert_alone` rolls back by closing the connection."""
+    with connection.cursor() as cursor:
+        cursor.execute("BEGIN")
+        yield
+        cursor.execute("COMMIT")
 
 
 def fetch_on(query: str, values: Mapping[str, Any], connection: Any) -> list[tuple[Any, ...]]:

@@ -20,10 +20,9 @@ from receiver.outbox.keys import DerivedKey
 from receiver.outbox.replayed import unchecked_reason
 
 Write: TypeAlias = tuple[str, Mapping[str, Any]]
-"""A statement that runs before a task's INSERT, on the same connection: SQL with `%(name)s`, and its parameters.
+"""A statement that runs before a task's INSERT, in the same transaction: SQL with `%(name)s`, and its parameters.
 
-It must be idempotent, because it is repeated after a lost connection. If the sender has no transaction, it commits by
-itself, so it can take effect without the task, but never the task without it.
+It must be idempotent, because it is repeated after a lost connection.
 """
 
 _DISCARDED: Final = "receiver_outbox.state = 'discarded'"

@@ -3,6 +3,7 @@
 prune                       the command: remove the results of old events, or the rows of old tasks
 retention                   the worker's passes, which begin with Orbit
 sweep, retention_sql        one such pass over the receiver's tables
+leftovers                   large messages, revocations and control messages, for the command and the worker
 needs                       the privileges, permissions and indexes for it
 tasks                       the transaction that removes a task's rows, for the command and the worker
 removal                     no I/O: which of these rows can go together

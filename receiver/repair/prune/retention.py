@@ -25,6 +25,7 @@ from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows
 from receiver.repair import RepairRefused
 from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.sweep import Sweep, paced
 from receiver.restore.loss import LossCheck
@@ -112,6 +113,10 @@ class Remover:
             self._unanswered_at = time.monotonic() + UNANSWERED_EVERY_S
         if in_orbit or sweep.views:
             _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.views)
+        leftovers = Leftovers(self._client, self._lanes, sweep.commit)
+        await leftovers.remove_control_messages()
+        await leftovers.remove_bodies(cutoffs.finished)
+        await leftovers.remove_revocations(cutoffs.failed)
 
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.

@@ -45,7 +45,7 @@ OVERLAP: Final = timedelta(minutes=1)
 _POSITION: Final = "retention_position"
 _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
 """The delivery is leased or acknowledged, a replay has refused an event that has none, or a person must do it."""
-_LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
+LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 T = TypeVar("T")
 
@@ -95,14 +95,14 @@ class Sweep:
         stay, so the pass continues at a stored position.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
-        await self._events_between(scope, _LONG_AGO, cutoffs.failed)
+        await self._events_between(scope, LONG_AGO, cutoffs.failed)
         if cutoffs.failed == cutoffs.finished:
             return
         stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION), budget_s=state.CALL_S)
-        position = parse_time(stored, _POSITION).replace(tzinfo=None) if stored else _LONG_AGO
+        position = parse_time(stored, _POSITION).replace(tzinfo=None) if stored else LONG_AGO
         held = await self._events_between(scope, max(position, cutoffs.failed), cutoffs.finished)
         reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
-        await self._commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
+        await self.commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
 
     async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
         """Remove what was stored in this period. Return the time of the first event that only waits for Orbit."""
@@ -173,7 +173,7 @@ class Sweep:
             keys = [one.key for one in page]
             values: dict[str, Parameter] = {"queue_id": self._queue_id, "before": before, "keys": keys}
             remove = partial(Transaction.execute, statement=sql.REMOVE_GIVEN_UP, parameters=values)
-            await paced(self._commit(remove))
+            await paced(self.commit(remove))
 
     async def unanswered_in_outbox(self) -> None:
         """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit."""
@@ -188,7 +188,7 @@ class Sweep:
 
     async def _removed_until(self) -> datetime:
         until = await self._gone.removed_until()
-        return parse_time(until, "removed_until").replace(tzinfo=None) if until else _LONG_AGO
+        return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 
     async def _change(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run `remove` in a transaction that also notes how far retention has come, so that no check reports a loss."""
@@ -205,9 +205,11 @@ class Sweep:
                 await state.note_pruned(tx, self._scope, settled_until(status))
             return done
 
-        return await self._commit(work)
+        return await self.commit(work)
 
-    async def _commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    async def commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run a transaction that fails while a backup is being loaded."""
+
         async def fenced(tx: Transaction) -> T:
             done = await work(tx)
             await self._check_fence(tx)

@@ -40,7 +40,7 @@ def _index(version: int) -> Step:
     return Step(version, f"add the index test_{version}", Statement(statement), {})
 
 
-MORE = (*STEPS, _index(6), _index(7))
+MORE = (*STEPS, _index(9), _index(10))
 """More steps than the receiver has yet."""
 
 

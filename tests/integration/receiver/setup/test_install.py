@@ -36,7 +36,8 @@ async def tables_of(dsn: DSN) -> set[str]:
     return {row[0] for row in await admin.sql(dsn, "SHOW TABLES")}
 
 
-FURTHER = {"0_receiver_fence", "receiver_outbox", "receiver_quarantine", "receiver_state"}
+OF_FEATURES = {"receiver_bodies", "receiver_control", "receiver_revocations"}
+FURTHER = {"0_receiver_fence", "receiver_outbox", "receiver_quarantine", "receiver_state", *OF_FEATURES}
 ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 
 
@@ -78,7 +79,7 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
     assert [
         row[1:4]
         for row in await admin.sql(receiver_dsns.admin, KEYS)
-        if row[1] not in {"by_task", "by_time", "by_state", "by_event"}
+        if row[0] not in OF_FEATURES and row[1] not in {"by_task", "by_time", "by_state", "by_event"}
     ] == [
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
