@@ -1,7 +1,11 @@
-"""Run an application's scenarios on one system, many at once, and write what each has observed to `observed.json`."""
+"""Run an application's scenarios on one system, many at once, and write what each has observed to `observed.json`.
+
+The arguments name the scenarios. Without any, all of them run.
+"""
 
 import json
 import os
+import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -37,12 +41,13 @@ def main():
         app.AsyncResult("creates the backend's tables before several processes try it").ready()
         chapters, queues = ["with_django"], {"main": "celery"}
     else:
-        chapters = ["workers", "routing", "tasks", "calling", "canvas"]  # the slowest first
+        chapters = ["workers", "revoking", "inspecting", "routing", "tasks", "calling", "canvas"]  # the slowest first
         queues = {"main": "celery,archive", "other": "images,videos,feeds", "rough": "rough"}
     for chapter in chapters:
         import_module(f"tests.support.celery_compared.scenarios.{chapter}")
     app.finalize()
-    names = list(SCENARIOS)
+    chosen = sys.argv[1:] or SCENARIOS
+    names = [name for name in SCENARIOS if name in chosen]
     with ThreadPoolExecutor(16) as threads, ExitStack() as workers:
         list(threads.map(lambda one: workers.enter_context(worker(*one)), queues.items()))
         seen = dict(zip(names, threads.map(play, names), strict=True))

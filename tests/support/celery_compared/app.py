@@ -1,4 +1,4 @@
-"""The application without Django. Its two systems differ only in the broker."""
+"""The application without Django. Its systems differ only in the broker."""
 
 import json
 import os

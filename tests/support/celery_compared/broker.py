@@ -1,8 +1,9 @@
-"""The one setting in which the two systems differ."""
+"""The one setting in which the systems differ."""
 
 import os
 
-ON_OUTBOX = "ORBIT_URL" in os.environ
+SYSTEM = os.environ["COMPARED_SYSTEM"]
+ON_OUTBOX = SYSTEM != "redis"
 # The address stays, as in an application that moves. It says that 0 is the highest priority.
 BROKER = {"broker_url": os.environ["COMPARED_REDIS"]}
 if ON_OUTBOX:

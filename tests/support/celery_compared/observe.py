@@ -36,6 +36,17 @@ def ready(result):
     return result
 
 
+def run_or_discarded(result):
+    """Wait until a worker has decided about a revoked task. Its state does not tell, because `revoke` sets that."""
+    wait_until(
+        lambda: any(notes(what=what, task_id=result.id) for what in ("task_revoked", "task_postrun")),
+        f"a worker to take {result.id}",
+        deadline_s=2 * PATIENCE_S,
+    )
+    # The sender's own object may have kept an earlier state.
+    return current_app.AsyncResult(result.id)
+
+
 def left_by(scenario):
     """Each run of a task under a name such as `add(2, 2)` or `add(2, 2) retry 1`, and `rows`."""
     sent = [one for one in _sent_by(scenario) if one["task"] != _POLLING]

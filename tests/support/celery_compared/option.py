@@ -1,15 +1,21 @@
-"""Give the tasks `exactly_once`, if COMPARED_ONCE is set."""
+"""Give the tasks `exactly_once`, in the system `once`."""
 
-import os
+from tests.support.celery_compared.broker import SYSTEM
 
-IS_ON = "COMPARED_ONCE" in os.environ
+IS_ON = SYSTEM == "once"
 WITHOUT = {
     # A body runs in the main process, so these would end the worker.
     *("crashes", "crashes_late", "crashes_requeued", "crashes_retried", "exits"),
     # A body has about 4.7 s, so it can neither reach a time limit nor wait for others.
     *("slow", "sleeps", "stubborn", "deaf", "watched", "meets", "progresses", "outlasts_shutdown", "waits_for_another"),
+    *("held", "held_late", "cleans_up", "finds_itself"),
     # A body runs in any worker's main process, and these only tell where they run.
     *("process", "where", "tick", "feeds.fetch", "encode", "logs", "retry_keeps"),
+    *("logs_much", "uses_the_loop_of_the_import", "leaves_a_program"),
+    # A body keeps its limit for arguments, which `huge_argument` shows.
+    *("mails", "joins", "measures"),
+    # A body that has begun is repeated as a result, which no revocation stops.
+    "retries_later",
 }
 
 

@@ -1,6 +1,7 @@
-"""Start the two systems, and let each run the scenarios of both applications."""
+"""Start the systems, and let each run the scenarios of both applications."""
 
 import asyncio
+import itertools
 import json
 import os
 import shutil
@@ -10,8 +11,10 @@ from contextlib import contextmanager
 
 import pytest
 
+from orbit.sandbox import RECEIVER_RUN_PRIVILEGES
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.processes.child import end, spawn, tail
+from receiver.embedded.install import install
 from receiver.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.platform.nodes import fresh_credentials
@@ -19,6 +22,8 @@ from tests.support.processes.waiting import wait_until
 from tests.support.receiver.process import receiver_variables
 
 DJANGO = {"DJANGO_SETTINGS_MODULE": "tests.support.celery_compared.site.settings"}
+RUN_S = 600
+"""How long one system may take for all scenarios."""
 
 
 @contextmanager
@@ -40,28 +45,74 @@ def running_redis(folder):
         end(server)
 
 
-async def observe(folder, mysql, redis, with_django, orbit, **more):
-    """Return the observations of one application by scenario. `orbit` is a node and its DSN; without it, Redis is the
-    broker."""
-    folder.mkdir()
-    dsn = (await asyncio.to_thread(mysql.create_database, "compared")).admin
-    variables = {"COMPARED_FOLDER": str(folder), "COMPARED_DSN": dsn.render(), "COMPARED_REDIS": redis}
-    variables |= more
-    if orbit is not None:
-        node, platform_dsn = orbit
-        credentials = await fresh_credentials(platform_dsn)
-        variables |= receiver_variables(folder, url=node.base_url, credentials=credentials, dsn=dsn)
-        if with_django:
-            del variables["ORBIT_RECEIVER_DSN"]
-        else:
-            assert await init(dsn) == 0
-    # Celery refuses pickle as root, which a build service may be.
-    variables |= {"PATH": os.environ["PATH"], "C_FORCE_ROOT": "1"} | (DJANGO if with_django else {})
-    command = [sys.executable, "-m", "tests.support.celery_compared"]
+class Systems:
+    """Runs the `chosen` scenarios, or all if that is None, once on each system that a test asks for.
+
+    redis     `celery worker`
+    separate  `receiver work` with a separate Orbit
+    embedded  `receiver work` with an embedded Orbit
+    once      as `separate`, and the tasks have `exactly_once`
+    """
+
+    def __init__(self, folder, mysql, redis, orbit, chosen):
+        self._folder, self._mysql, self._chosen = folder, mysql, chosen
+        self._node, self._platform_dsn = orbit
+        self._redis_urls = (f"{redis}/{number}" for number in itertools.count())
+        self._runs = {}
+
+    async def observed(self, system):
+        """Return the observations by scenario."""
+        if system not in self._runs:
+            self._runs[system] = asyncio.create_task(self._run_both_applications(system))
+        return await self._runs[system]
+
+    async def _run_both_applications(self, system):
+        async with asyncio.TaskGroup() as group:
+            plain, django = (group.create_task(self._run(system, with_django)) for with_django in (False, True))
+        return plain.result() | django.result()
+
+    async def _run(self, system, with_django):
+        names = [name for name in self._chosen or () if name.startswith("django_") == with_django]
+        if self._chosen is not None and not names:
+            return {}
+        folder = self._folder / f"{system}-{'django' if with_django else 'plain'}"
+        folder.mkdir()
+        database = await asyncio.to_thread(self._mysql.create_database, "compared")
+        variables = {
+            "COMPARED_SYSTEM": system,
+            "COMPARED_FOLDER": str(folder),
+            "COMPARED_DSN": database.admin.render(),
+            "COMPARED_REDIS": next(self._redis_urls),
+            "PATH": os.environ["PATH"],
+            "C_FORCE_ROOT": "1",  # Celery refuses pickle as root, which a build service may be.
+        }
+        if system in {"separate", "once"}:
+            credentials = await fresh_credentials(self._platform_dsn)
+            variables |= receiver_variables(
+                folder, url=self._node.base_url, credentials=credentials, dsn=database.admin
+            )
+        if with_django:  # Its settings name the database, and its `migrate` installs the tables.
+            variables.pop("ORBIT_RECEIVER_DSN", None)
+            variables |= DJANGO
+        elif system != "redis":
+            variables["ORBIT_RECEIVER_DSN"] = (await self._install(system, database)).render()
+        return await _run_sender(folder, variables, names)
+
+    async def _install(self, system, database):
+        """Create the tables, and return the account of senders and workers."""
+        assert await init(database.admin) == 0
+        if system != "embedded":
+            return await asyncio.to_thread(self._mysql.create_account, database, RECEIVER_RUN_PRIVILEGES)
+        await asyncio.to_thread(install, {"PATH": os.environ["PATH"], "ORBIT_RECEIVER_DSN": database.admin.render()})
+        return database.admin
+
+
+async def _run_sender(folder, variables, names):
+    command = [sys.executable, "-m", "tests.support.celery_compared", *names]
     with (folder / "sender.log").open("wb") as log:
         sender = spawn(command, environ=variables, folder=ROOT, stdout=log, stderr=subprocess.STDOUT)
     try:
-        assert await asyncio.to_thread(sender.wait, 280) == 0, tail(folder / "sender.log", lines=60)
+        assert await asyncio.to_thread(sender.wait, RUN_S) == 0, tail(folder / "sender.log", lines=60)
     finally:
         end(sender)
     return json.loads((folder / "observed.json").read_text())

@@ -7,20 +7,24 @@ import subprocess
 import sys
 import threading
 import time
+import zlib
 
 from celery import Task, chord, current_task, group
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
+from celery.worker.control import control_command
 from celery.worker.request import Request
 from pydantic import BaseModel
 
 from tests.support.celery_compared import rows
 from tests.support.celery_compared.app import app
 from tests.support.celery_compared.listeners import step
-from tests.support.celery_compared.notes import PATIENCE_S, WORKER, first_time, note, noted
+from tests.support.celery_compared.notes import PATIENCE_S, WORKER, first_time, note, noted, notes
 
 # Celery sends a retry before it stores the state RETRY. An earlier one could end first, and then be overwritten.
 PAUSE_S = 1
+# Children share the selector of such a loop, so only a worker with one child has it.
+LOOP = asyncio.new_event_loop() if WORKER == "looping" else None
 
 
 class Declined(Exception):
@@ -421,6 +425,120 @@ def outlasts_shutdown(by_s=0):
     time.sleep(by_s)
     write("finished")
     return "finished"
+
+
+def _hold(self, value):
+    step(self, "began")
+    noted("may end", task_id=self.request.id)
+    write("ended")
+    return value
+
+
+# Without the state STARTED, each other worker of Celery would store REVOKED, whenever it gets the command.
+held = task(name="held", bind=True, track_started=True)(_hold)
+held_late = task(name="held_late", bind=True, track_started=True, acks_late=True, reject_on_worker_lost=True)(_hold)
+
+
+@task(bind=True, track_started=True)
+def cleans_up(self):
+    def cancel(*_):
+        raise Declined("cancelled")
+
+    before = signal.signal(signal.SIGINT, cancel)
+    try:
+        step(self, "began")
+        time.sleep(PATIENCE_S)
+    except (Declined, SoftTimeLimitExceeded) as error:
+        noted("may end", task_id=self.request.id)
+        write(f"cleaned up after {type(error).__name__}")
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+@task(bind=True)
+def retries_later(self, countdown):
+    write(f"run {self.request.retries}")
+    raise self.retry(countdown=countdown)
+
+
+@task(bind=True)
+def finds_itself(self, *_, **__):
+    hostname = self.request.hostname
+    active = app.control.inspect([hostname], timeout=PATIENCE_S).active()[hostname]
+    (own,) = (one for one in active if one["id"] == self.request.id)
+    return {name: own[name] for name in ("name", "args", "kwargs", "hostname")} | {
+        "keys": sorted(own),
+        "queue": own["delivery_info"]["routing_key"],
+        "own pid": own["worker_pid"] == os.getpid(),
+        "began just now": abs(time.time() - own["time_start"]) < PATIENCE_S,
+    }
+
+
+@control_command()
+def greet(state, name):
+    return {"ok": f"{state.consumer.hostname} greets {name}"}
+
+
+@task(bind=True)
+def mails(self, *, file, retries=0):
+    if self.request.retries < retries:
+        raise self.retry(countdown=PAUSE_S)
+    return zlib.crc32(file)
+
+
+@task()
+def joins(parts):
+    return sum(len(part["text"]) for part in parts)
+
+
+@task(rate_limit="1/s")
+def each_second(number):
+    note("each_second", at=time.time())
+
+
+@task(rate_limit="1/h")
+def each_hour(number):
+    write(number)
+
+
+@task(acks_late=True)
+def rejects_often(times):
+    note("delivered to rejects_often")
+    deliveries = len(notes(what="delivered to rejects_often"))
+    if deliveries <= times:
+        raise Reject("not now", requeue=True)
+    return deliveries
+
+
+@task()
+def rejects_when_acknowledged(requeue):
+    if not requeue or first_time("rejects_when_acknowledged"):
+        raise Reject("not now", requeue=requeue)
+    return "second delivery"
+
+
+@task()
+def uses_the_loop_of_the_import(word):
+    # The thread wakes the loop through the sockets that it has got at the import.
+    LOOP.run_until_complete(asyncio.to_thread(time.sleep, 0.1))
+    return word
+
+
+@task()
+def leaves_a_program():
+    note("left running", program=os.posix_spawnp("sleep", ["sleep", str(3 * PATIENCE_S)], os.environ))
+
+
+@task()
+def logs_much():
+    log = get_task_logger(__name__)
+    log.warning("rows:\n%d of them", 17)
+    log.warning("from a user: \x1b[2J")
+    log.warning("a dump: %s", "z" * 1_000_000)
+    try:
+        int("seventeen")
+    except ValueError:
+        log.exception("cannot count")
 
 
 ODD_NAMES = ["with space", "发送.邮件", "a/b:c@d", "_private", "UPPER.case", "upper.CASE", "long." + "x" * 250]

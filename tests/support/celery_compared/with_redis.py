@@ -3,6 +3,8 @@
 `<name>` stands for the id of the task with that name.
 """
 
+REVOKED = "raises TaskRevokedError"
+
 WITH_REDIS = {
     # Workers
     "signals_and_warm_shutdown": {
@@ -60,8 +62,6 @@ WITH_REDIS = {
     "crash_with_acks_late": {"got": "raises WorkerLostError", "rows": ["ran"]},
     "crash_with_reject_on_worker_lost": {"got": "second delivery", "rows": ["ran", "ran"]},
     "system_exit": {"got": "raises WorkerLostError"},
-    "remote_control": {"ping": [{"main@compared": {"ok": "pong"}}]},
-    "revoke": {"revoke": None, "got": "raises TaskRevokedError"},
     "crash_with_retry_on_worker_lost": {"got": "second delivery", "rows": ["ran", "ran"]},
     "soft_time_limit_and_own_request_class": {
         "got": "raises SoftTimeLimitExceeded",
@@ -69,6 +69,41 @@ WITH_REDIS = {
     },
     "event_loop_and_program_in_a_task": {"got": ["a loop", "a program\n"]},
     "solo_pool": {"in the worker's process": True, "main thread": True},
+    "options_of_celery_worker": {"met": [4, 4, 4, 4], "hostname": "celery@w1", "logs a success": True},
+    "option_for_beat": {"exit code": None},
+    "time_limit_as_text": {"got": 2},
+    "rate_limit_is_never_exceeded": {"ran": True, "too early": []},
+    "rate_limit_holds_no_slot": {"others": [0, 1], "second": "PENDING", "rows": ["1"]},
+    "event_loop_made_at_import": {"got": ["first", "again", "recycled"]},
+    "program_outlasts_the_recycling": {"alive": True, "later one": "leaving"},
+    "logs_are_whole": {"second line": True, "error's message": True, "traceback": True, "with the id": [True, True]},
+    # Revoking
+    "revoke_outlasts_a_restart": {"rows": ["1 + 1"]},
+    "revoke_a_reminder": {"revoke": None, "got": REVOKED, "rows": []},
+    "revoke_shows_before_the_task_is_due": {"at once": "REVOKED"},
+    "revoke_between_retries": {"got": REVOKED, "rows": ["run 0"]},
+    "revoke_a_later_step_of_a_chain": {"first": 1, "second": REVOKED, "rows": ["ended"]},
+    "revoke_a_group": {"got": [REVOKED] * 3, "rows": []},
+    "revoke_a_member_of_a_chord": {"member": REVOKED, "callback": "ChordError", "rows": ["1 + 1"]},
+    "revoke_by_stamped_headers": {"spring": REVOKED, "autumn": 2, "rows": ["1 + 1"]},
+    "revoke_a_finished_task": {"states": ["SUCCESS", "FAILURE"]},
+    "revoke_lets_a_running_task_end": {"meanwhile": "STARTED", "got": "ended"},
+    "revoke_and_terminate": {"got": REVOKED, "later one": "other", "rows": []},
+    "revoke_and_terminate_with_sigkill_and_acks_late": {"got": REVOKED, "later one": "other", "rows": []},
+    "revoke_and_terminate_by_stamped_headers": {"got": REVOKED, "rows": []},
+    "revoke_with_a_signal_that_the_task_handles": {"rows": ["cleaned up after Declined"]},
+    "revoke_with_the_signal_of_the_soft_limit": {"rows": ["cleaned up after SoftTimeLimitExceeded"]},
+    # Inspecting
+    "inspect_ping_as_a_probe": {"alive": 0, "ended": 69},
+    "inspect_ping": {"ping": [{"main@compared": {"ok": "pong"}}]},
+    "inspect_status_of_all_workers": {"exit code": 0, "online": ["main", "other", "rough"]},
+    "inspect_active_inside_a_task": {"name": "finds_itself", "args": [7], "own pid": True, "began just now": True},
+    "inspect_active_in_a_pool_of_threads": {"idle": [], "name": "finds_itself", "queue": "inspected"},
+    "inspect_registered": {"has add": True},
+    "inspect_active_queues": {"names": ["feeds", "images", "videos"]},
+    "inspect_stats": {"total": {"where": 3}, "own pid": True, "concurrency": 2},
+    "inspect_with_an_own_command": {"got": [{"other@compared": {"ok": "other@compared greets é"}}]},
+    "message_count": {"passive": 3, "declaring": 3},
     # Routing and periodic tasks
     "priorities": {"order": [0, 3, 6, 9]},
     "beat": {"ticks": [["from beat", "other"], ["from beat", "other"], ["from beat", "other"]]},
@@ -193,6 +228,9 @@ WITH_REDIS = {
         ],
     },
     "reject_and_requeue": {"got": "second delivery", "rows": ["ran", "ran"]},
+    "reject_and_requeue_twelve_times": {"got": 13},
+    "reject_without_acks_late": {"got": "raises Reject"},
+    "reject_and_requeue_without_acks_late": {"state": "PENDING"},
     "exception_with_acks_late": {"got": "raises Declined", "rows": ["ran"]},
     "started_and_own_states": {
         "started": ["STARTED", ["hostname", "pid"]],
@@ -222,6 +260,9 @@ WITH_REDIS = {
     "compression": {"zlib": "('zlib',) {}", "bzip2": "('bzip2',) {}", "lzma": "('lzma',) {}"},
     "large_argument": {"got": 100000},
     "huge_argument": {"got": 600000},
+    "huge_mail_with_a_retry": {"whole": True},
+    "huge_message_below_16_mib": {"whole": True},
+    "huge_message_above_16_mib": {"whole": True},
     "huge_result": {"got": 600000},
     "first_protocol": {"got": 9, "rows": ["1 + 8"]},
     "send_task": {"got": 3, "rows": ["1 + 2"]},
@@ -261,6 +302,7 @@ WITH_REDIS = {
     "empty_chord": {"got": 0, "rows": ["total of []"]},
     "chord_with_a_failing_member": {"got": "raises Declined", "errbacks": 1},
     "chord_with_an_expired_member": {"got": "raises TaskRevokedError", "rows": ["1 + 1"]},
+    "huge_chord": {"got": 600_000},
     "nested_canvas": {"got": 22, "rows": ["1 + 1", "2 + 1", "2 + 2", "total of [3, 8]"]},
     "map_and_starmap": {"map": [2, 4], "starmap": [2, 12]},
     "chunks": {"got": [[0, 1], [4, 9], [16]]},
@@ -285,4 +327,10 @@ WITH_REDIS = {
     },
     "django_countdown_in_the_sites_time_zone": {"waited": True, "got": "delayed", "rows": ["delayed"]},
     "django_chord_with_a_database_backend": {"got": [0, 1, 2], "rows": ["0", "1", "2", "[0, 1, 2]"]},
+    "django_revoke_and_commit": {"got": REVOKED, "rows": []},
+    "django_revoke_and_rollback": {"got": REVOKED, "rows": []},
+    "django_revoke_shows_after_the_commit": {"at once": "REVOKED"},
+    "django_inspect_ping_as_a_probe": {"exit code": 0},
+    "django_inspect_inside_atomic": {"ping": [{"main@compared": {"ok": "pong"}}]},
+    "django_huge_argument_inside_atomic": {"got": 600_000},
 }

@@ -2,17 +2,23 @@
 
 import json
 import os
+import subprocess
 import sys
 import threading
 from contextlib import ExitStack, contextmanager
 
+from celery import current_app
+
 from orbit.sandbox.processes.child import end, spawn
 from tests.support.celery_compared.broker import ON_OUTBOX
-from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, notes
+from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
 from tests.support.processes.waiting import wait_until
 
 WITH_DJANGO = "DJANGO_SETTINGS_MODULE" in os.environ
 APP = "tests.support.celery_compared.site.app:app" if WITH_DJANGO else "tests.support.celery_compared.app:app"
+
+TIME_TO_REVOKE_S = 15
+"""The countdown of a task that is revoked right after it was sent."""
 
 _STARTING = threading.Semaphore(2)
 """Many programs that start at once would leave MySQL no time to answer."""
@@ -37,7 +43,15 @@ def log_of(name):
 @contextmanager
 def worker(name, queues, *options, **settings):
     """Run a worker for these queues, with these settings of Celery. The context begins when it is ready."""
-    options = ("-n", f"{name}@compared", "-Q", queues, *options)
+    with ready_or_refused(name, "-n", f"{name}@compared", "-Q", queues, *options, **settings) as process:
+        assert process.poll() is None, log_of(name)
+        wait_for_broadcasts(name)
+        yield process
+
+
+@contextmanager
+def ready_or_refused(name, *options, **settings):
+    """Start a worker with only these options. The context begins when it is ready, or has ended with an error."""
     if not ON_OUTBOX:
         alone = ("--without-mingle", "--without-gossip")
         command = ("-m", "celery", "-A", APP, "worker", *options, *alone)
@@ -49,5 +63,22 @@ def worker(name, queues, *options, **settings):
         with _STARTING:
             process = running.enter_context(program(name, *command, settings=settings))
             wait_until(lambda: notes(what="worker_ready", worker=name) or process.poll(), name, deadline_s=PATIENCE_S)
-        assert process.poll() is None, log_of(name)
         yield process
+
+
+def celery_command(*arguments):
+    command = [sys.executable, "-m", "celery", "-A", APP, *map(str, arguments)]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=2 * PATIENCE_S)
+
+
+def wait_for_broadcasts(name):
+    """With Redis, wait until this worker has handled all commands so far. On the outbox, `revoke` holds at once."""
+    if not ON_OUTBOX:
+        # A ping is lost if a new worker has not yet subscribed.
+        wait_until(lambda: current_app.control.ping([f"{name}@compared"], timeout=3), name, deadline_s=PATIENCE_S)
+
+
+def wait_for_prefetch(result):
+    """With Redis, wait until a worker holds this task with a countdown. On the outbox, none takes it early."""
+    if not ON_OUTBOX:
+        noted("task_received", task_id=result.id)

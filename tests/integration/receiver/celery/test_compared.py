@@ -1,19 +1,20 @@
-"""The same application under `celery worker` with Redis, and under `receiver work`.
+"""The same application under `celery worker` with Redis, and under `receiver work` with either kind of Orbit.
 
 The scenarios are in `tests/support/celery_compared/scenarios/`. Each observes what its sender gets, and for every task
 that it causes, the signals and hooks in their order, the state in the result backend, and the rows in MySQL. All of
 that must agree, except for `DIFFERENCES`. The logs of all processes stay in pytest's temporary folder.
+
+Only the scenarios and systems of the selected tests run, so `-k "revoke and embedded"` is much quicker than the file.
 """
 
-import asyncio
 from unittest.mock import ANY
 
 import pytest
 
-from tests.support.celery_compared.systems import observe, running_redis
-from tests.support.celery_compared.with_redis import WITH_REDIS
+from tests.support.celery_compared.systems import RUN_S, Systems, running_redis
+from tests.support.celery_compared.with_redis import REVOKED, WITH_REDIS
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]  # the first test waits for all scenarios
+pytestmark = [pytest.mark.long, pytest.mark.timeout(2 * RUN_S)]  # a test can wait for all scenarios on two systems
 
 
 def began(*args):
@@ -32,6 +33,7 @@ SECOND_DELIVERY = [
     "after_return SUCCESS",
     "task_postrun SUCCESS",
 ]
+DISCARDED = ["task_revoked terminated=False expired=False"]
 LOST = "task_failure WorkerLostError"
 TIMED_OUT = "task_failure TimeLimitExceeded"
 HOOKS_OF_TIMEOUT = ["on_failure TimeLimitExceeded", "after_return FAILURE"]
@@ -52,11 +54,25 @@ DIFFERENCES = {
         "rows": (["later", "sent before a rollback"], ["later"]),
     },
     "django_get_inside_the_transaction": {"inside": ("awaited", "raises TimeoutError")},
+    "django_revoke_and_rollback": {
+        "looks revoked": (True, False),
+        "got": (REVOKED, "reminder"),
+        "store['reminder']": (DISCARDED, succeeded(["reminder"], "reminder")),
+        "state of store['reminder']": ("REVOKED", "SUCCESS"),
+        "rows": ([], ["reminder"]),
+    },
+    # Celery's workers keep a revocation only in their memory.
+    "revoke_outlasts_a_restart": {
+        "got": (2, REVOKED),
+        "add(1, 1)": (succeeded([1, 1], 2), DISCARDED),
+        "state of add(1, 1)": ("SUCCESS", "REVOKED"),
+        "rows": (["1 + 1"], []),
+    },
     # What the outbox refuses.
-    "huge_argument": {
-        "got": (600_000, "raises InvalidRequest"),
-        "length()": ([ANY, "task_success 600000", "task_postrun SUCCESS"], []),
-        "state of length()": ("SUCCESS", "PENDING"),
+    "huge_message_above_16_mib": {
+        "whole": (True, "raises InvalidRequest"),
+        "mails()": ([ANY, ANY, "task_postrun SUCCESS"], []),
+        "state of mails()": ("SUCCESS", "PENDING"),
     },
     "first_protocol": {
         "got": (9, "raises NotOffered"),
@@ -64,14 +80,11 @@ DIFFERENCES = {
         "state of add(1, 8)": ("SUCCESS", "PENDING"),
         "rows": (["1 + 8"], []),
     },
-    "remote_control": {"ping": ([{"main@compared": {"ok": "pong"}}], "raises NotOffered")},
-    "revoke": {
-        "revoke": (None, "raises NotOffered"),
-        "got": ("raises TaskRevokedError", 2),
-        "add(1, 1)": (["task_revoked terminated=False expired=False"], succeeded([1, 1], 2)),
-        "state of add(1, 1)": ("REVOKED", "SUCCESS"),
-        "rows": ([], ["1 + 1"]),
-    },
+    "message_count": {"passive": (3, "raises NotOffered"), "declaring": (3, "raises NotOffered")},
+    "option_for_beat": {"exit code": (None, 2), "says what to use": (False, True)},
+    # Logs.
+    "options_of_celery_worker": {"warns of the unknown queue": (False, True)},
+    "logs_are_whole": {"raw control code": (True, False), "bounded": (False, True)},
     # Delivery.
     "unknown_task": {"state of nobody.knows.it()": ("FAILURE", "PENDING")},
     # Such a sender takes the default queue for the task's own, so the route of the workers decides.
@@ -130,6 +143,7 @@ WITH_THE_OPTION = {
     "group_from_a_task": {"broke": Saying("children[0]")},
     # What is refused.
     "retry_with_new_arguments": {"got": "raises MaxRetriesExceededError", "rows": ["2 first"]},
+    "huge_argument": {"got": "raises InvalidRequest"},
     "huge_result": {"broke": Saying("string indices")},  # its outcome is the text of an exception
     # If the body has shared its transaction, it is tried alone, and this task only rejects once.
     "reject": {"got": ANY},
@@ -143,31 +157,22 @@ def redis(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-async def observed(tmp_path_factory, redis, mysql, node, platform_dsn):
-    """The observations with Redis, with the outbox, and with `exactly_once` too, each by scenario."""
-    folder = tmp_path_factory.mktemp("compared")
+def chosen(request):
+    """The scenarios of the selected tests, or None if one of these is about all."""
+    tests = [item for item in request.session.items if item.path == request.path]
+    if all(hasattr(test, "callspec") for test in tests):
+        return {test.callspec.params["name"] for test in tests}
+    return None
 
-    async def on(system, databases, orbit=None, **more):
-        async with asyncio.TaskGroup() as group:
-            plain, django = (
-                group.create_task(
-                    observe(folder / f"{system}-{name}", mysql, f"{redis}/{number}", name == "django", orbit, **more)
-                )
-                for name, number in zip(("plain", "django"), databases, strict=True)
-            )
-        return plain.result() | django.result()
 
-    orbit = node, platform_dsn
-    return (
-        await on("redis", (0, 1)),
-        await on("outbox", (2, 3), orbit),
-        await on("once", (4, 5), orbit, COMPARED_ONCE="1"),
-    )
+@pytest.fixture(scope="module")
+def systems(tmp_path_factory, redis, mysql, node, platform_dsn, chosen):
+    return Systems(tmp_path_factory.mktemp("compared"), mysql, redis, (node, platform_dsn), chosen)
 
 
 def steady(name, observation):
-    """At a hard limit, Celery's child races with its parent, and with SIGKILL, to send `task_postrun`."""
-    if not name.startswith("hard_time_limit"):
+    """When Celery ends a child, that races with its parent, and with SIGKILL, to send `task_postrun`."""
+    if not name.startswith(("hard_time_limit", "revoke_and_terminate")):
         return observation
     return {
         what: [step for step in seen if step != "task_postrun None"] if isinstance(seen, list) else seen
@@ -175,17 +180,24 @@ def steady(name, observation):
     }
 
 
-def test_no_scenario_is_left_out(observed):
-    assert observed[0].keys() == observed[1].keys() == observed[2].keys() == WITH_REDIS.keys() >= DIFFERENCES.keys()
+async def test_no_scenario_is_left_out(systems):
+    assert (await systems.observed("redis")).keys() == WITH_REDIS.keys() >= DIFFERENCES.keys() | WITH_THE_OPTION.keys()
 
 
 @pytest.mark.parametrize("name", WITH_REDIS)
-def test_both_systems_agree(observed, name):
-    theirs, ours = (steady(name, one[name]) for one in observed[:2])
-    for one in (theirs, ours):
-        assert "broke" not in one, one["broke"]
+async def test_what_happens_with_redis(systems, name):
+    theirs = (await systems.observed("redis"))[name]
+    assert "broke" not in theirs, theirs["broke"]
     assert WITH_REDIS[name]
     assert {what: theirs[what] for what in WITH_REDIS[name]} == WITH_REDIS[name]
+
+
+@pytest.mark.parametrize("name", WITH_REDIS)
+@pytest.mark.parametrize("orbit", ["separate", "embedded"])
+async def test_both_systems_agree(systems, orbit, name):
+    theirs, ours = [steady(name, (await systems.observed(system))[name]) for system in ("redis", orbit)]
+    for one in (theirs, ours):
+        assert "broke" not in one, one["broke"]
 
     declared = DIFFERENCES.get(name, {})
     assert {what: (theirs.get(what), ours.get(what)) for what in declared} == declared
@@ -195,8 +207,9 @@ def test_both_systems_agree(observed, name):
 
 
 @pytest.mark.parametrize("name", WITH_REDIS)
-def test_exactly_once_changes_nothing_else(observed, name):
+async def test_exactly_once_changes_nothing_else(systems, name):
     """These tasks write through a connection of their own, so a body that is rolled back and repeated repeats a row."""
-    without, with_it = (one[name] | {"rows": sorted(set(one[name]["rows"]))} for one in observed[1:])
+    observed = [await systems.observed(system) for system in ("separate", "once")]
+    without, with_it = (one[name] | {"rows": sorted(set(one[name]["rows"]))} for one in observed)
     expected = {what: without.get(what) for what in with_it}
     assert with_it == expected | WITH_THE_OPTION.get(name, {})

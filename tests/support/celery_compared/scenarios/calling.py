@@ -1,6 +1,8 @@
 """The chapter Calling Tasks of Celery's user guide."""
 
+import random
 import time
+import zlib
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
@@ -12,7 +14,7 @@ from tests.support.celery_compared import tasks
 from tests.support.celery_compared.app import app
 from tests.support.celery_compared.broker import BROKER
 from tests.support.celery_compared.catalogue import scenario
-from tests.support.celery_compared.notes import noted
+from tests.support.celery_compared.notes import PATIENCE_S, noted
 from tests.support.celery_compared.observe import attempt, outcome, ran, ready
 
 
@@ -64,6 +66,27 @@ def large_argument():
 @scenario
 def huge_argument():
     return {"got": attempt(lambda: outcome(tasks.length.delay(of="x" * 600_000)))}
+
+
+def arrives_whole(size, **more):
+    file = random.Random(size).randbytes(size)
+    return attempt(lambda: tasks.mails.delay(file=file, **more).get(timeout=PATIENCE_S) == zlib.crc32(file))
+
+
+@scenario
+def huge_mail_with_a_retry():
+    return {"whole": arrives_whole(400_000, retries=1)}
+
+
+@scenario
+def huge_message_below_16_mib():
+    # JSON has the file in base64, which adds a third.
+    return {"whole": arrives_whole(11 * 2**20)}
+
+
+@scenario
+def huge_message_above_16_mib():
+    return {"whole": arrives_whole(13 * 2**20)}
 
 
 @scenario

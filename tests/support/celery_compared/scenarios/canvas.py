@@ -74,6 +74,12 @@ def chord_with_an_expired_member():
 
 
 @scenario
+def huge_chord():
+    members = [tasks.repeat.s(f"{number:03}", 2000) for number in range(100)]
+    return {"got": outcome(celery.chord(members)(tasks.joins.s().set(argsrepr="(parts)")))}
+
+
+@scenario
 def nested_canvas():
     return {"got": outcome((add.s(1, 1) | celery.group(add.s(1), add.s(2) | double.s()) | total.s() | double.s())())}
 

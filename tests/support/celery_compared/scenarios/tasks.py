@@ -2,6 +2,7 @@
 
 from tests.support.celery_compared import tasks
 from tests.support.celery_compared.app import app
+from tests.support.celery_compared.broker import ON_OUTBOX
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.notes import note, noted, notes
 from tests.support.celery_compared.observe import attempt, outcome, ran, ready
@@ -167,6 +168,23 @@ def reject():
 @scenario
 def reject_and_requeue():
     return {"got": outcome(tasks.rejects.delay(True))}
+
+
+@scenario
+def reject_and_requeue_twelve_times():
+    return {"got": outcome(tasks.rejects_often.delay(12))}
+
+
+@scenario
+def reject_without_acks_late():
+    return {"got": outcome(tasks.rejects_when_acknowledged.delay(False))}
+
+
+@scenario
+def reject_and_requeue_without_acks_late():
+    result = ran(tasks.rejects_when_acknowledged.delay(True))
+    # Celery has acknowledged the message, so the task is lost there.
+    return {"state": (ready(result) if ON_OUTBOX else result).state}
 
 
 @scenario

@@ -8,10 +8,16 @@ import celery
 from django.db import transaction
 
 from tests.support.celery_compared.catalogue import scenario
-from tests.support.celery_compared.notes import notes
-from tests.support.celery_compared.observe import attempt, outcome, ready
+from tests.support.celery_compared.notes import PATIENCE_S, notes
+from tests.support.celery_compared.observe import attempt, outcome, ready, run_or_discarded
 from tests.support.celery_compared.site import celery_app, tasks
 from tests.support.celery_compared.site.models import Written
+from tests.support.celery_compared.workers import (
+    TIME_TO_REVOKE_S,
+    celery_command,
+    wait_for_broadcasts,
+    wait_for_prefetch,
+)
 
 
 class Undo(Exception):
@@ -104,3 +110,49 @@ def django_countdown_in_the_sites_time_zone():
 @scenario
 def django_chord_with_a_database_backend():
     return {"got": outcome(celery.chord(tasks.store.s(n) for n in range(3))(tasks.store.s()))}
+
+
+@scenario
+def django_revoke_and_commit():
+    result = tasks.store.apply_async(["reminder"], countdown=TIME_TO_REVOKE_S)
+    with transaction.atomic():
+        result.revoke()
+    return {"got": outcome(run_or_discarded(result))}
+
+
+@scenario
+def django_revoke_and_rollback():
+    result = tasks.store.apply_async(["reminder"], countdown=TIME_TO_REVOKE_S)
+    with suppress(Undo), transaction.atomic():
+        result.revoke()
+        raise Undo
+    wait_for_broadcasts("main")
+    return {"looks revoked": result.state == "REVOKED", "got": outcome(run_or_discarded(result))}
+
+
+@scenario
+def django_revoke_shows_after_the_commit():
+    with transaction.atomic():
+        result = tasks.store.apply_async(["reminder"], countdown=1800)
+        wait_for_prefetch(result)
+        result.revoke()
+    wait_for_broadcasts("main")
+    return {"at once": result.state}
+
+
+@scenario
+def django_inspect_ping_as_a_probe():
+    return {"exit code": celery_command("inspect", "ping", "-d", "main@compared", "-t", PATIENCE_S).returncode}
+
+
+@scenario
+def django_inspect_inside_atomic():
+    with transaction.atomic():
+        return {"ping": celery_app.control.ping(["main@compared"], timeout=PATIENCE_S)}
+
+
+@scenario
+def django_huge_argument_inside_atomic():
+    with transaction.atomic():
+        result = tasks.measures.delay(text="x" * 600_000)
+    return {"got": outcome(result)}

@@ -3,13 +3,17 @@
 Tasks that end their process go to the queue `rough`, whose worker has nothing else to do.
 """
 
+import os
+import signal
+import time
+
 from tests.support.celery_compared import tasks
-from tests.support.celery_compared.app import app
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.listeners import OF_WORKERS
-from tests.support.celery_compared.notes import PATIENCE_S, noted, notes
-from tests.support.celery_compared.observe import attempt, outcome, ran
-from tests.support.celery_compared.workers import worker
+from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
+from tests.support.celery_compared.observe import outcome, ran
+from tests.support.celery_compared.workers import log_of, ready_or_refused, worker
+from tests.support.processes.waiting import is_alive, wait_until_gone
 
 
 def rough(task, *args, **options):
@@ -33,7 +37,7 @@ def signals_and_warm_shutdown():
 @scenario
 def warm_shutdown_waits_for_a_long_task():
     with worker("patient", "patient", "-c", "1") as process:
-        result = tasks.outlasts_shutdown.apply_async([30], queue="patient")
+        result = tasks.outlasts_shutdown.apply_async([35], queue="patient")
         noted("running at the shutdown", worker="patient")
         process.terminate()
         code = process.wait(PATIENCE_S)
@@ -147,18 +151,6 @@ def system_exit():
 
 
 @scenario
-def remote_control():
-    return {"ping": attempt(lambda: app.control.ping(["main@compared"], timeout=30))}
-
-
-@scenario
-def revoke():
-    result = tasks.add.apply_async((1, 1), countdown=8)
-    answer = attempt(result.revoke)
-    return {"revoke": answer, "got": outcome(result)}
-
-
-@scenario
 def crash_with_retry_on_worker_lost():
     return {"got": outcome(rough(tasks.crashes_retried, "retried"))}
 
@@ -181,3 +173,83 @@ def solo_pool():
         ran(tasks.process.apply_async([0], queue="solo"))
     (one,) = notes(what="process", worker="solo")
     return {"in the worker's process": one["pid"] == process.pid, "main thread": one["main_thread"]}
+
+
+@scenario
+def options_of_celery_worker():
+    with ready_or_refused("w1", "-Q", "mail", "-c", "4", "-l", "info", "-n", "w1", worker_concurrency=1):
+        sent = [tasks.meets.apply_async(["met in w1", 4], queue="mail", argsrepr=f"({n})") for n in range(4)]
+        met = [outcome(result) for result in sent]
+    log = log_of("w1")
+    return {
+        "met": met,
+        "hostname": sent[0].worker,
+        "logs a success": f"meets[{sent[0].id}] succeeded" in log,
+        "warns of the unknown queue": "queues without a route" in log,
+    }
+
+
+@scenario
+def option_for_beat():
+    settings = {"beat_schedule": {}, "beat_schedule_filename": str(FOLDER / "empty-schedule")}
+    with ready_or_refused("beating", "-Q", "beating", "-c", "1", "-B", **settings) as process:
+        return {"exit code": process.poll(), "says what to use": "celery beat" in log_of("beating")}
+
+
+@scenario
+def time_limit_as_text():
+    with worker("textual", "textual", "-c", "1", task_time_limit="300"):
+        return {"got": outcome(tasks.add.apply_async((1, 1), queue="textual"))}
+
+
+@scenario
+def rate_limit_is_never_exceeded():
+    sent_at = time.time()
+    for result in [tasks.each_second.apply_async([number], queue="feeds") for number in range(8)]:
+        outcome(result)
+    # A task that starts late is close to the next one, so each is measured from the beginning.
+    starts = sorted(one["at"] - sent_at for one in notes(what="each_second"))
+    return {"ran": len(starts) >= 8, "too early": [start for turn, start in enumerate(starts[:8]) if start < turn]}
+
+
+@scenario
+def rate_limit_holds_no_slot():
+    with worker("limited", "limited", "-c", "1", worker_prefetch_multiplier=4):
+        outcome(tasks.each_hour.apply_async([1], queue="limited"))
+        second = tasks.each_hour.apply_async([2], queue="limited")
+        others = [outcome(tasks.echo.apply_async([number], queue="limited")) for number in range(2)]
+    return {"others": others, "second": second.state}
+
+
+@scenario
+def event_loop_made_at_import():
+    with worker("looping", "looping", "-c", "1", worker_max_tasks_per_child=2):
+        task = tasks.uses_the_loop_of_the_import
+        return {"got": [outcome(task.apply_async([word], queue="looping")) for word in ("first", "again", "recycled")]}
+
+
+@scenario
+def program_outlasts_the_recycling():
+    with worker("leaving", "leaving", "-c", "1", worker_max_tasks_per_child=1):
+        ran(tasks.leaves_a_program.apply_async(queue="leaving"))
+        (left,) = notes(what="left running")
+        wait_until_gone(left["pid"])
+        later = outcome(tasks.where.apply_async(queue="leaving"))
+        if alive := is_alive(left["program"]):
+            os.kill(left["program"], signal.SIGKILL)
+    return {"alive": alive, "later one": later}
+
+
+@scenario
+def logs_are_whole():
+    with worker("logging", "logging", "-c", "1"):
+        result = ran(tasks.logs_much.apply_async(queue="logging"))
+    log = log_of("logging")
+    return {
+        "second line": "17 of them" in log,
+        "error's message": "invalid literal for int()" in log,
+        "traceback": "in logs_much" in log,
+        "with the id": [result.id in line for line in log.splitlines() if "rows:" in line or "cannot count" in line],
+        "raw control code": "\x1b[2J" in log,
+        "bounded": "a dump: zzz" in log and len(log) < 1_000_000,
+    }

@@ -1,7 +1,7 @@
 import pymysql
 from sqlalchemy import URL
 
-from tests.support.celery_compared.broker import BROKER, ON_OUTBOX
+from tests.support.celery_compared.broker import BROKER, ON_OUTBOX, SYSTEM
 from tests.support.celery_compared.option import Option
 from tests.support.celery_compared.rows import DATABASE
 
@@ -13,6 +13,8 @@ SECRET_KEY = "only for tests"
 USE_TZ = True
 TIME_ZONE = "Asia/Shanghai"
 INSTALLED_APPS = ["tests.support.celery_compared.site", *(["receiver.django"] if ON_OUTBOX else [])]
+if SYSTEM == "embedded":
+    INSTALLED_APPS.append("receiver.django.embedded")
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.mysql",

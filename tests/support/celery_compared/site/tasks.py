@@ -43,3 +43,8 @@ def in_transaction():
 @transaction.atomic
 def replaced_in_atomic(self):
     return self.replace(store.s("replacement") | store.s())
+
+
+@shared_task(name="measures")
+def measures(*, text):
+    return len(text)
