@@ -20,12 +20,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import Stage
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
+
+TIMERS_MAX: Final = 10_000
 
 
 def subscription_key(subscription_id: str) -> str:
@@ -103,6 +105,7 @@ class Wake:
 
     def __init__(self) -> None:
         self._watches: dict[str, set[Watch]] = {}
+        self._timers = 0
 
     @contextmanager
     def watch(self, *keys: str) -> Iterator[Watch]:
@@ -132,6 +135,17 @@ class Wake:
                     self.notify(key)
 
         tx.when_over(over)
+
+    def later(self, key: str, delay_s: float) -> None:
+        """Notify after a delay, more punctually than `lookout`. Beyond `TIMERS_MAX`, it is left to that."""
+
+        def due() -> None:
+            self._timers -= 1
+            self.notify(key)
+
+        if self._timers < TIMERS_MAX:
+            self._timers += 1
+            asyncio.get_running_loop().call_later(delay_s, due)
 
     def notify(self, key: str) -> None:
         """Notify all tasks that watch `key` now. In a transaction, use `after`."""

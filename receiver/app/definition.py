@@ -95,7 +95,7 @@ class App(Router, WorkerRunner):
         self.tasks: list[Task[Any, Any, Any]] = []
         self._defaults = app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None
-        self._queue_of: dict[Capability, str] = {}
+        self._queue_of: dict[Capability, str | None] = {}
         self._registry.wanted = self._takes
         self._bodies: dict[tuple[str | None, str], Function] = {}
         self.celery: Any = None
@@ -131,7 +131,12 @@ class App(Router, WorkerRunner):
     @property
     def queue_names(self) -> set[str]:
         """The queues that have a task. Raises InvalidConfiguration."""
-        return {self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers}
+        return set(self.queues_by_capability().values())
+
+    def queues_by_capability(self) -> dict[Capability, str]:
+        """Return the `queue_name` of each task that has one. Not for applications. Raises InvalidConfiguration."""
+        names = {one: self._queue_of.get(one, DEFAULT_QUEUE) for one in self.handlers}
+        return {one: name for one, name in names.items() if name is not None}
 
     def discover(self) -> None:
         """Add the tasks of other frameworks, such as those of a Celery app. Raises SettingsError."""
@@ -140,7 +145,8 @@ class App(Router, WorkerRunner):
                 extension.add_tasks(self)
 
     def _takes(self, capability: Capability) -> bool:
-        return self._queues is None or self._queue_of.get(capability, DEFAULT_QUEUE) in self._queues
+        name = self._queue_of.get(capability, DEFAULT_QUEUE)
+        return self._queues is None or name is None or name in self._queues
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -177,8 +183,8 @@ class App(Router, WorkerRunner):
         self.tasks.append(task)
         return task
 
-    def add_handler(self, handler: RegisteredHandler, queue_name: str) -> None:
-        """Let workers of a queue run a handler. Not for applications. Raises InvalidConfiguration."""
+    def add_handler(self, handler: RegisteredHandler, queue_name: str | None) -> None:
+        """Let workers of a queue, or of all, run a handler. Not for applications. Raises InvalidConfiguration."""
         name = handler.capability.handler
         if len(self._registry.handlers) == CAPABILITIES_MAX:
             raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
@@ -220,6 +226,14 @@ class App(Router, WorkerRunner):
             f"{name}: submit() is for Django, with `from receiver.django import app`;"
             " otherwise call session.execute(task.statement(payload, key=key)) in your transaction"
         )
+
+    def _cancel_task(self, name: str, key: str, queue_id: str | None) -> None:
+        """Write a revocation without a session. Only Django's App can, so this method raises TypeError."""
+        raise TypeError(f"{name}: give cancel() your session; only `from receiver.django import app` needs none")
+
+    async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
+        """`_cancel_task` for async code."""
+        self._cancel_task(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
         """Read a task's progress without a session. Only Django's App can, so this method raises TypeError."""

@@ -17,6 +17,7 @@ from receiver.app.results import checking_result
 from receiver.app.retries import classes_of, retrying
 from receiver.app.signatures import check_payload, handler_of, marking_none, result_decoder, result_readers, with_result
 from receiver.handler.router import STATES
+from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
 from receiver.outbox.keys import key_for
 from receiver.outbox.progress import parameters, result_of
@@ -132,6 +133,22 @@ class Task(Generic[T, R, F]):
             rows = await rows
         return result_of(key, rows, self._decode)
 
+    def cancel(self, key: str, session: Session | Connection | SyncTransaction | None = None) -> None:
+        """Keep the task with this key from starting, if your transaction commits. A running attempt goes on.
+
+        Only Django needs no session. Raises InvalidRequest.
+        """
+        if inspect.iscoroutine(written := self._revoke(key, session)):
+            written.close()
+            raise TypeError(f"{self.name}: with an async session, call `await task.acancel(key, session)`")
+
+    async def acancel(self, key: str, session: AsyncSession | AsyncConnection | Transaction | None = None) -> None:
+        """`cancel` for async code. As safe to cancel as a statement of the session."""
+        if session is None:
+            await self._app._acancel_task(self.name, plain(key), self._defaults.get("queue_id"))  # noqa: SLF001 - hidden from users only
+        elif inspect.isawaitable(written := self._revoke(key, session)):
+            await written
+
     @overload
     def on_success(self, function: Callable[[Any, Event, R], V], /) -> Callable[[Any, Event, R], V]: ...
     @overload
@@ -173,6 +190,15 @@ class Task(Generic[T, R, F]):
     def _check_exactly_once(self, options: Options) -> None:
         if self.exactly_once and options.get("concurrency_key") is not None:
             raise TypeError(f"{self.name}: a concurrency_key does not hold with exactly_once; lock a row instead")
+
+    def _revoke(self, key: str, session: Any) -> Any:
+        """Write a revocation. With an async session, return an awaitable that does."""
+        key, queue_id = plain(key), self._defaults.get("queue_id")
+        if session is None:
+            return self._app._cancel_task(self.name, key, queue_id)  # noqa: SLF001 - hidden from users only
+        from receiver.outbox.statement import statement_before  # a process that writes with Django needs no SQLAlchemy
+
+        return session.execute(statement_before((revocations.INSERT, revocations.values_for_key(key, queue_id))))
 
     def _read(self, key: str, session: Any) -> Any:
         """Return the rows of the task's progress, or from an async session an awaitable of them."""

@@ -10,6 +10,11 @@ failures       what the exception of an exactly_once body means
 extension      what an App asks of Celery
 apps           finds Celery's app, and the App that runs its tasks
 tasks          gives that App a handler for each task, and functions for their results
+revoking       writes revocations
+gate           drops revoked tasks, terminates running ones, and limits rates
+rates          the turns of tasks with a rate limit
+control        remote control, through a table
+large          keeps a large message in the application's database
 running        runs a message with Celery's tracer
 worker         follows the settings of Celery's worker, and sends its signals
 bootsteps      runs the application's own steps of that worker

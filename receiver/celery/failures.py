@@ -13,10 +13,15 @@ from celery.utils.serialization import ensure_serializable
 from celery.utils.time import maybe_make_aware
 from kombu.utils import json
 
+from orbit.runtime.exceptions import class_name, portable_line
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.attempts import GivingUp, Retrying
 
+REQUEUE_PAUSE_S: Final = 1.0
+"""Without a pause, a task that is always rejected would fill the database."""
+
 _TEXT_MOST: Final = 4000
+_MESSAGE_MOST: Final = 1000
 _OTHER_ARGUMENTS: Final = (
     "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"
 )
@@ -32,6 +37,8 @@ def answer_to(error: Exception, task: Any, *, delivered: bool) -> Exception:
     An exception for which the task has no rule stays as it is, so that the result waits for a repair. So does every
     exception unless the result is `delivered`, because only a delivery counts tries.
     """
+    if isinstance(error, Reject) and error.requeue and delivered:
+        return Retrying(error, REQUEUE_PAUSE_S)
     if not isinstance(error, Retry):
         return GivingUp(error, end_of(error)) if delivered and _is_final(error, task) else error
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
@@ -63,6 +70,23 @@ def _is_final(error: Exception, task: Any) -> bool:
     if isinstance(error, Reject):
         return not (error.requeue or from_retry)  # `retry` raises it if it cannot send
     return from_retry or isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ())))
+
+
+def details_of(error: BaseException) -> dict[str, str]:
+    """Return what Orbit stores of any task's exception, for its page and its count of causes."""
+    described = traceback.TracebackException.from_exception(error)
+    lines = "".join(line[:_MESSAGE_MOST].rstrip("\n") + "\n" for line in described.format())
+    return {
+        "exception": class_name(error),
+        "line": portable_line(error),
+        "message": _as_utf8(str(described))[:_MESSAGE_MOST],
+        "traceback": _as_utf8(lines)[-_TEXT_MOST:],
+    }
+
+
+def _as_utf8(text: str) -> str:
+    """A file's name can have half of a surrogate pair."""
+    return text.encode(errors="backslashreplace").decode()
 
 
 def end_of(error: Exception) -> dict[str, object]:

@@ -8,6 +8,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from billiard.einfo import ExceptionInfo
@@ -15,7 +16,7 @@ from celery import signals, states
 from celery.app import trace
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
-from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded, WorkerLostError
+from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from celery.local import Proxy
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
@@ -23,24 +24,34 @@ from celery.worker.state import revoked
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
-from orbit.runtime.exceptions import class_name, portable_line
+from orbit.runtime.exceptions import class_name
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
 from receiver.celery import failures, steps
-from receiver.celery.messages import MAPS, Message, received
-from receiver.celery.writing import holding_successors
+from receiver.celery.messages import MAPS, Message, received, submission
+from receiver.celery.writing import holding_successors, write
 from receiver.inbox.attempts import Retrying
+from receiver.outbox.revocations import REVOKED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.sdk.runner.handlers import TaskContext
 
-GOES_ON: Final = {states.RETRY: "CELERY_RETRY", states.IGNORED: "CELERY_IGNORED"}
+RETRIED: Final = "CELERY_RETRY"
+IGNORED: Final = "CELERY_IGNORED"
+REQUEUED: Final = "CELERY_REQUEUED"
+NON_FINAL_CODES: Final = frozenset({RETRIED, IGNORED, REQUEUED})
 """The codes of tasks that have neither succeeded nor failed."""
-TOLD: Final = frozenset({*GOES_ON.values(), TASK_RAISED, "EXPIRED", "TIME_LIMIT_EXCEEDED", "INVALID_PAYLOAD"})
-"""The codes of the ends that Celery has seen."""
+CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {TASK_RAISED, "EXPIRED", "TIME_LIMIT_EXCEEDED", "INVALID_PAYLOAD"}
+"""The codes of the ends that Celery has seen. All others need an announcement."""
+
+_REQUEUES: Final = "requeues"
+"""The member of a stored message that counts how often it was rejected and sent again."""
+_REQUEUES_AT_ONCE: Final = 10
+_NO_POOL: Final = SimpleNamespace(terminate_job=lambda *_: None)
+"""Stands for Celery's pool when the task's process is already gone."""
 
 
 class Run:
@@ -50,14 +61,19 @@ class Run:
     """The name of this process for Celery. `receiver work --hostname` changes it before the first run."""
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
-        self._task, self._requeue = task, False
+        self._task, self._message = task, message
+        self._requeue = False
         self._inherited: str | None = message.get(steps.LINEAGE)
         try:
-            got = received(message, task.app.conf.accept_content, redelivered=redelivered)
+            # A copy, because Celery changes the headers, and the message may be sent again.
+            own = message | {"headers": dict(message["headers"])}
+            got = received(own, task.app.conf.accept_content, redelivered=redelivered or _REQUEUES in message)
             self._request = symbol_by_name(task.Request)(
                 got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
             )
         except Exception as error:
+            if "end" not in message and not task.ignore_result:
+                task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
         self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
@@ -81,25 +97,48 @@ class Run:
         soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
         lineage = self._inherited or context.key or context.task_id
+        following = partial(steps.following, self._context, request.args, lineage=lineage, task_id=context.task_id)
         try:
             with (
-                steps.following(self._context, request.args, lineage=lineage, task_id=context.task_id),
+                following(),
                 holding_successors(self._context),
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
                 value, info, runtime, text = trace.trace_task(task, *self._arguments)
         except TimeLimitReached as error:
             request.on_timeout(False, self._hard_s)
-            details = {"exception": "TimeLimitExceeded", "line": portable_line(error)}
-            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, details) from None
-        request.on_success((1, value, runtime) if info else (0, text, runtime))
+            exceeded = TimeLimitExceeded(self._hard_s).with_traceback(error.__traceback__)
+            raise WorkerFailure("TIME_LIMIT_EXCEEDED", self._requeue, failures.details_of(exceeded)) from None
         if not info:
+            request.on_success((False, text, runtime))
             return value
-        if info.state in GOES_ON:
-            raise Withdrawn(GOES_ON[info.state])
+        request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
+        if info.state == states.REJECTED and self._requeue:
+            with following():
+                self._send_again()
+            raise Withdrawn(REQUEUED, failures.details_of(info.retval))
         if info.state == states.FAILURE and value.internal:
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
-        raise DeclaredFailure(info.retval, retryable=self._requeue)
+        raise self._end_after(info.state, info.retval)
+
+    def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
+        """Return what a task's exception means to Orbit. `state` is that of the tracer."""
+        if state == states.IGNORED:
+            return Withdrawn(IGNORED)
+        if state == states.RETRY:
+            return Withdrawn(RETRIED, failures.details_of(error.exc if isinstance(error.exc, Exception) else error))
+        failure = DeclaredFailure(error, retryable=self._requeue)
+        failure.details = failures.details_of(error)
+        if state == states.REJECTED and self._stores and self._stored_state() not in states.READY_STATES:
+            self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
+        return failure
+
+    def _send_again(self) -> None:
+        """Send a rejected message as a new task, because the attempts of one task would come to an end."""
+        count = self._message.get(_REQUEUES, 0) + 1
+        again = submission(self._task.app, self._message | {_REQUEUES: count})
+        pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
+        write(again._replace(options=again.options | {"not_before": None, "delay_s": pause_s}))
 
     def execute_body(self, called: Any, more: Mapping[str, object], attempt: int) -> dict[str, str] | None:
         """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
@@ -147,7 +186,7 @@ class Run:
             accept = serialization.prepare_accept_content([*conf.accept_content, conf.result_serializer, "json"])
             value = serialization.loads(b64decode(end["value"]), end["type"], end["encoding"], accept=accept)
             self._trace(lambda *_, **__: value)
-        elif self._stores and task.AsyncResult(request.id).ready():
+        elif self._stores and self._stored_state() in {states.SUCCESS, states.FAILURE}:
             return  # only the worker's report was lost, or a person's retry was quicker
         elif "error" in end:
             error = failures.error_in(end, task)
@@ -155,7 +194,10 @@ class Run:
                 self._fail(error)
             else:
                 self._trace(partial(_raise, error), propagate=False)
-        elif end["state"] == "CANCELLED":
+        elif "signal" in end:
+            request.time_start = time.time()  # or Celery would wait until the task begins
+            request.terminate(_NO_POOL, end["signal"])
+        elif end["state"] == "CANCELLED" or end["code"] == REVOKED:
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()
@@ -174,6 +216,9 @@ class Run:
             task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
             about = {"task_id": request.id, "args": request.args, "kwargs": request.kwargs, "einfo": info}
             signals.task_failure.send(sender=task, exception=error, traceback=info.traceback, **about)
+
+    def _stored_state(self) -> str:
+        return str(self._task.AsyncResult(self._request.id).state)
 
     @property
     def _stores(self) -> bool:

@@ -17,13 +17,15 @@ from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
+from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import NotFound
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import failures, writing
+from receiver.celery import failures, revoking, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
+from receiver.celery.gate import CeleryGate
 from receiver.celery.messages import (
     ANNOUNCE,
     CARRIER,
@@ -35,7 +37,7 @@ from receiver.celery.messages import (
     name_of,
     queue_of,
 )
-from receiver.celery.running import GOES_ON, TOLD, Run
+from receiver.celery.running import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
@@ -43,6 +45,7 @@ from receiver.handler.router import STATES, NoRoute, Router
 from receiver.inbox.attempts import attempt_of
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of, task_in
+from receiver.outbox.revocations import REVOKED
 from receiver.outbox.statement import statement_of
 
 if TYPE_CHECKING:
@@ -76,6 +79,8 @@ class Tasks:
             raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
         trace.setup_worker_optimizations(self._celery, Run.hostname)
         app.on(CARRIER)(self._pass_on)
+        app.add_handler(register(self._announce_revocation, ANNOUNCE, revoking.NOTICE_VERSION, PAYLOAD_VERSION), None)
+        self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
         """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
@@ -121,7 +126,9 @@ class Tasks:
     def _run(self, payload: Raw, context: TaskContext) -> object:
         message = json.loads(bytes(payload))
         task = self._task_of(message)
-        run = Run(task, message, redelivered=context.attempt_number > 1)
+        # With a rate limit, an earlier attempt may only have come before its turn.
+        redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
+        run = Run(task, message, redelivered=redelivered)
         run.receive()
         if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
             return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload)
@@ -152,16 +159,27 @@ class Tasks:
         ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
         Run(self._task_of(message), message).announce(message["end"])
 
+    def _announce_revocation(self, notice: dict[str, list[str]]) -> None:
+        revoking.tell_backend(self._celery, notice)
+
     async def _failed(self, tx: Transaction, event: Event) -> None:
-        if event.error_code in GOES_ON.values() and event.state != "NEEDS_REVIEW":
+        if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
-        by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)  # after a review, so told
-        untold = event.error_code not in TOLD and not by_person
-        for (request,) in await tx.fetch(_REQUEST, {"key": event.key}) if untold else ():
-            if (sent := task_in(request, event.queue_id)).payload_version == PAYLOAD_VERSION:
-                task = announcement(json.loads(bytes(sent.payload)), state=event.state, code=event.error_code)
-                await tx.execute(statement_of(by_payload(row_of(*task), task.key)))
+        # Celery has learnt of such a failure when the task came to need its review.
+        resolved_by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)
+        if event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person:
+            await self._send_announcement(tx, event)
         await self._failures(tx, event)
+
+    async def _send_announcement(self, tx: Transaction, event: Event) -> None:
+        end = {"state": event.state, "code": event.error_code}
+        if event.error_code == REVOKED and event.result:
+            end |= json.loads(event.result)  # the signal that has terminated the task
+        for (request,) in await tx.fetch(_REQUEST, {"key": event.key}):
+            sent = task_in(request, event.queue_id)
+            if sent.payload_version == PAYLOAD_VERSION:
+                task = announcement(json.loads(bytes(sent.payload)), **end)
+                await tx.execute(statement_of(by_payload(row_of(*task), task.key)))
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))

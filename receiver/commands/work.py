@@ -26,6 +26,7 @@ from orbit.sdk.usercode.named import NotFound
 from orbit.terminal.options import LONGEST_DRAIN
 from receiver.app.definition import App
 from receiver.app.extension import EXTENSIONS, WorkOptions
+from receiver.app.gate import gate_of
 from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.errors import log_end
@@ -38,6 +39,7 @@ from receiver.django.installed import is_running
 from receiver.handler.adapters import as_handler
 from receiver.handler.call import VARIABLE
 from receiver.handler.function import is_handler_named
+from receiver.outbox.revoked import Revoked
 from receiver.settings import load_consume, warn_of_exposure
 
 if TYPE_CHECKING:
@@ -172,6 +174,8 @@ async def _work(
             yield
             return
         began = True
+        gate_of(app).revoked = revoked = Revoked(monitor.lanes, settings.credentials.queue_id)
+        await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
         monitor.stalled = stalled = lambda: app.health.stalled
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)

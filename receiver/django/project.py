@@ -7,13 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import ENVIRONMENT_VARIABLE, settings
+from django.db import connections
 
 from receiver.app.definition import App
 from receiver.app.options import app_defaults
 from receiver.django import outbox
-from receiver.django.installed import DEFAULTS_SETTING, receiver_name
+from receiver.django.installed import DEFAULTS_SETTING, alias, receiver_name
+from receiver.outbox import revocations
 from receiver.outbox.insert import by_payload
 from receiver.outbox.progress import query
+from receiver.outbox.request import QUEUE_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,6 +33,15 @@ class DjangoApp(App):
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task inside `atomic`."""
         outbox.write(by_payload(outbox.row_in_project(name, payload, key, options), key))
+
+    def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
+        """Write a revocation with Django's connection, in its transaction if it has one."""
+        values = revocations.values_for_key(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
+        outbox.execute([(revocations.INSERT, values)], connections[alias()])
+
+    async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
+        """Write in the thread in which Django's ORM would. After a cancellation, the statement ends there."""
+        await sync_to_async(self._cancel_task)(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
         """Read a task's progress with Django's connection."""

@@ -23,6 +23,7 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
+from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
@@ -32,6 +33,8 @@ from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
 from receiver.outbox.request import task_in
+from receiver.outbox.revocations import REVOKED
+from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
@@ -85,12 +88,21 @@ async def run_tasks(
                 values = {"queue_id": queue_id, "keys": [key], "task_ids": [task_id]}
                 mark = partial(Transaction.execute, statement=MARK_SUBMITTED, parameters=values)
                 await lane.run(mark, budget_s=CALL_S)
-                ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
+                if await _is_revoked(app, Revoked(lane, queue_id or QUEUE_ID), task, key):
+                    ended: dict[str, object] = {"state": "CANCELLED", "error_code": REVOKED}
+                else:
+                    ended = await _run(handler, task, key, task_id, raise_errors=raise_errors)
                 about = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 events.append(make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **about, **ended))  # type: ignore[arg-type]
                 store = partial(apply, app, events[-1], dsn=dsn, name=name or receiver_name())
                 await (store() if raise_errors else _deliver(lane, events[-1], store))
     return events
+
+
+async def _is_revoked(app: App, revoked: Revoked, task: SubmitTask, key: str) -> bool:
+    payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
+    lookup = gate_of(app).lookup_for(key, task.payload_version, payload)
+    return lookup is not None and await revoked.find(lookup) is not None
 
 
 async def _deliver(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:

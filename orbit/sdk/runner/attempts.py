@@ -16,6 +16,7 @@ from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.frames import Capability
 from orbit.runtime import lease_clock
 from orbit.sdk.runner.counts import RunnerCounts, Tally
+from orbit.sdk.runner.gate import Gate
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.link import Link
 from orbit.sdk.runner.live import Execution, Identity, Live
@@ -90,10 +91,12 @@ class Attempts:
         self.defect: BaseException | None = None
         """An error in the runner itself, after which it must end."""
 
-    def use(self, link: Link, cancel_task: CancelTask) -> None:
+    def use(self, link: Link, cancel_task: CancelTask, gate: Gate | None = None) -> None:
         """Set the link, before it runs, and the call that asks Orbit to cancel a task."""
         self._link = link
-        self._pipeline = Pipeline(link, self._places, self._slots, self._tally, self._limits, cancel_task=cancel_task)
+        self._pipeline = Pipeline(
+            link, self._places, self._slots, self._tally, self._limits, cancel_task=cancel_task, gate=gate
+        )
 
     @property
     def counts(self) -> RunnerCounts:

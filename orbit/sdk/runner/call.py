@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol
 
@@ -34,6 +35,10 @@ class AnyCall(Protocol):
     @property
     def ended_at(self) -> float | None:
         """When the handler ended, which is earlier than the event loop learns of it."""
+
+    @property
+    def pid(self) -> int:
+        """The process that runs the handler, or 0 if there is none now."""
 
     @property
     def killable(self) -> bool:
@@ -91,6 +96,10 @@ class Call:
     @property
     def ended_at(self) -> float | None:
         return self._run.ended_at
+
+    @property
+    def pid(self) -> int:
+        return os.getpid()
 
     @property
     def done(self) -> bool:

@@ -23,11 +23,12 @@ from orbit.runtime import lease_clock
 from orbit.sdk.errors import HTTPError, OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
+from orbit.sdk.runner.gate import Gate
 from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
-from orbit.sdk.runner.outcome import TOO_LATE, Code, Report, Withdrew, judge, uncalled, unknown
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Code, Report, Withdrew, Word, judge, uncalled, unknown
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
 from orbit.sdk.runner.rules import (
@@ -81,7 +82,9 @@ class Pipeline:
         limits: Limits,
         *,
         cancel_task: CancelTask,
+        gate: Gate | None = None,
     ) -> None:
+        self._gate = gate
         self._cancel_task = cancel_task
         self._link = link
         self._places = places
@@ -100,6 +103,7 @@ class Pipeline:
             if execution.stage is Stage.RUNNING:
                 # Renewals have their own task, so that nothing else can delay them.
                 live.renewing = asyncio.create_task(self._renew(execution), name=f"orbit-runner-renewals {live}")
+            execution = await self._admit(execution)
             execution = await self._call(execution)
             if inside and not live.running:
                 inside = False
@@ -164,6 +168,25 @@ class Pipeline:
         end: datetime = min(started.receipt.recorded_at + timeout, execution.task.deadline_at)
         return local_deadline(called_at, end, started.lease.server_time, self._limits.local_margin_s)
 
+    async def _admit(self, execution: Execution) -> Execution:
+        """Ask the gate, which can end the attempt without its handler."""
+        if execution.stage is not Stage.RUNNING or self._gate is None:
+            return execution
+        live = execution.live
+
+        def must_stop() -> bool:
+            return live.asked or live.over or live.stopped is not None or lease_clock.now() >= live.deadline
+
+        asking = asyncio.create_task(self._gate.admit(execution.task), name=f"orbit-runner-gate {live}")
+        asking.add_done_callback(lambda _: live.changes.notify())
+        try:
+            while not (asking.done() or must_stop()):
+                await live.changes.until(lambda: asking.done() or must_stop(), live.deadline)
+        finally:
+            asking.cancel()
+        word = NOT_CALLED if must_stop() else asking.result()
+        return execution if word is None else await self._conclude(execution, word)
+
     async def _call(self, execution: Execution) -> Execution:
         """Call the handler. Wait until it ends, until its deadline, or until it must stop."""
         if execution.stage is not Stage.RUNNING:
@@ -179,6 +202,8 @@ class Pipeline:
         else:
             call = self._call_here(execution, execution.deadline)
         live.begin(call, execution.deadline)
+        if self._gate is not None:
+            self._gate.began(execution.task, call)
 
         def end() -> float:
             return min(live.deadline, limit)
@@ -205,8 +230,12 @@ class Pipeline:
             )
         elif live.stopped is StopReason.DEADLINE and not call.killable:  # a child's call logs this, with the line
             _log.warning("handler %s: attempt %s ran out of time", execution.handler, live.attempt.attempt_id)
+        return await self._conclude(execution, call.word if self._gate is None else self._gate.ended(call))
+
+    async def _conclude(self, execution: Execution, word: Word | None) -> Execution:
+        """Decide the report. `word` is None if the handler has not ended."""
+        live = execution.live
         live.judge()
-        word = call.word
         told, asked = _told(execution), live.asked
         if isinstance(word, Withdrew) and word.asks and not asked and told not in TOO_LATE:
             asked = await self._ask_to_cancel(execution)

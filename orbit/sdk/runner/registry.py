@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.limits import Limits
     from orbit.protocol.worker.frames import Capability
+    from orbit.sdk.runner.gate import Gate
     from orbit.sdk.runner.handlers import RegisteredHandler
     from orbit.sdk.session.supervise import Timing
 
@@ -33,6 +34,7 @@ class Registry:
         self.max_bytes_per_child: int | None = None
         self.around_child: Callable[[], AbstractContextManager[object]] = nullcontext
         """A child enters it before its first task, and leaves it unless it is killed."""
+        self.gate: Gate | None = None
 
     @property
     def offered(self) -> dict[Capability, RegisteredHandler]:

@@ -64,6 +64,9 @@ FORCE: Final[Mapping[StopReason, Force]] = MappingProxyType(
     }
 )
 
+TERMINATE: Final = Force(0.2, 0.2 + CLEANUP_S)
+"""What follows a SIGTERM for one handler. If it has its own function for that signal, this comes first."""
+
 LAPSE_TOLERANCE_S: Final = 0.5
 """If a handler is stopped so close to the attempt's deadline, the reason is the deadline, not a lost lease."""
 

@@ -135,7 +135,7 @@ class Worker:
             vitals=self.vitals,
             has_new_token=client.has_new_token,
         )
-        attempts.use(link, client.cancel_task)
+        attempts.use(link, client.cancel_task, registry.gate)
         separate_children()
         watch = LagWatch(self.vitals)
         watch.start()

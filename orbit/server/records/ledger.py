@@ -204,6 +204,7 @@ class Ledger:
         self._tx = tx
         self.queue_id = queue_id
         self._subscribers = subscribers
+        self._wake = wake
         self._woken: set[str] = set()
         wake.after(tx, self._woken)
         self._offer = offer
@@ -335,6 +336,8 @@ class Ledger:
             changed["effect_uncertain"] = change.effect_uncertain
         if change.available_at is not None:
             changed["available_at"] = change.available_at
+            # A worker with a rate limit gives its tasks turns that are closer together than the lookout's queries.
+            self._wake.later(queue_key(self.queue_id), (change.available_at - self.now).total_seconds())
         if change.cancel_requested:
             changed["cancel_requested_at"] = at
         if task["task_id"] in self._created:

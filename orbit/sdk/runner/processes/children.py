@@ -22,7 +22,7 @@ from orbit.sdk.runner.processes.ends import name_of, word_of
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
 from orbit.sdk.runner.processes.server import ForkServer
-from orbit.sdk.runner.rules import FORCE
+from orbit.sdk.runner.rules import FORCE, TERMINATE, Force
 from orbit.sdk.runner.threads import AGAIN_S
 from orbit.sdk.session.changes import Changes
 
@@ -61,6 +61,12 @@ class ChildCall:
         task = self.job.task
         return f"handler {task.handler}@{task.handler_version}: attempt {self.job.attempt_id}"
 
+    @property
+    def pid(self) -> int:
+        """The process that runs the handler, or 0 if there is none now. Safe in any thread."""
+        child = self._child
+        return (child.pid or 0) if child else 0
+
     def begin(self, child: _Child) -> None:
         """Give the job to a child."""
         self._child, child.call, child.used = child, self, True
@@ -75,9 +81,24 @@ class ChildCall:
             self.end(NOT_CALLED)
             return
         self.told = reason
-        self._after_stop = _earlier(self._after_stop, lease_clock.now(), reason)
+        self._after_stop = _earlier(self._after_stop, lease_clock.now(), FORCE[reason])
         self.set_times()
         self._child.tell(reason)
+
+    def terminate(self, number: signal.Signals) -> None:
+        """Send a signal to a running handler. As in Celery, SIGTERM ends it, and SIGUSR1 is its soft time limit."""
+        if self._child is None or not self.pid:
+            self.stop(StopReason.CANCEL_REQUESTED)
+            return
+        self.told = self.told or StopReason.CANCEL_REQUESTED  # so the child gets no other job, which it could hit
+        if number is signal.SIGUSR1:
+            self._child.reach_soft_limit()
+            return
+        with suppress(ProcessLookupError):
+            os.kill(self.pid, number)
+        if number is signal.SIGTERM:  # a child ignores it, because a supervisor sends it to all for a drain
+            self._after_stop = _earlier(self._after_stop, lease_clock.now(), TERMINATE)
+            self.set_times()
 
     def leased_until(self, deadline: float) -> None:
         """Move the times at which the fork server acts if the worker does not."""
@@ -109,11 +130,10 @@ class ChildCall:
     def set_times(self) -> None:
         """Tell the fork server when to act. It does so even if the worker is frozen by then."""
         if self._child is not None:
-            self._child.set_times(*_earlier(self._after_stop, self._leased_until, StopReason.LEASE_LOST))
+            self._child.set_times(*_earlier(self._after_stop, self._leased_until, FORCE[StopReason.LEASE_LOST]))
 
 
-def _earlier(times: tuple[float, float], told_at: float, reason: StopReason) -> tuple[float, float]:
-    force = FORCE[reason]
+def _earlier(times: tuple[float, float], told_at: float, force: Force) -> tuple[float, float]:
     return min(times[0], told_at + force.interrupt_s), min(times[1], told_at + force.kill_s)
 
 
@@ -158,6 +178,10 @@ class _Child:
         self._server.times.set(self.slot, interrupt_at, kill_at)
         if min(interrupt_at, kill_at) < lease_clock.now() + lease_clock.LOOK_S:
             self._server.look()
+
+    def reach_soft_limit(self) -> None:
+        self._server.times.soft[self.slot] = lease_clock.now()
+        self._server.look()
 
     @property
     def past_own_limit(self) -> bool:

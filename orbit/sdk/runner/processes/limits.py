@@ -46,7 +46,8 @@ class OwnLimits:
                 times.soft[slot] = math.inf
                 raise soft_error
 
-        if soft_s < math.inf:
+        # The worker can also end the soft time of a handler that has set none.
+        if soft_s < math.inf or signal.getsignal(ALARM) is signal.SIG_DFL:
             signal.signal(ALARM, alarm)
         try:
             times.set_own(slot, now + soft_s, now + hard_s)
@@ -69,6 +70,6 @@ def time_limits(
 
     A child that has not left the block `CLEANUP_S` after its hard limit is killed.
     """
-    if OwnLimits.current is None or not (soft_s or hard_s):
+    if OwnLimits.current is None:
         return nullcontext()
     return OwnLimits.current.within(soft_s or math.inf, hard_s or math.inf, soft_error)

@@ -1,0 +1,23 @@
+"""What a framework decides about an attempt in the worker's own process, wherever its handler runs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from orbit.protocol.worker.assignment import AssignedTask
+    from orbit.sdk.runner.call import AnyCall
+    from orbit.sdk.runner.outcome import Word
+
+
+class Gate(Protocol):
+    """Stands between a confirmed start and the handler. Only for the event loop's thread; not for applications."""
+
+    async def admit(self, task: AssignedTask) -> Word | None:
+        """Return None to call the handler, or else the attempt's outcome. It is cancelled if the attempt must stop."""
+
+    def began(self, task: AssignedTask, call: AnyCall) -> None:
+        """Note that the handler was called."""
+
+    def ended(self, call: AnyCall) -> Word | None:
+        """Note that the attempt is about to be reported, and return the outcome that counts."""

@@ -1,0 +1,58 @@
+"""Keep a revoked task from running.
+
+Only a worker asks this, never the body of an `exactly_once` task. Otherwise, a replay would lose the rows of a body
+whose revocation came too late.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit.sdk.runner.outcome import Withdrew
+from orbit.sdk.runner.service import registry_of
+from receiver.outbox.revocations import REVOKED, target
+from receiver.outbox.revoked import Lookup
+
+if TYPE_CHECKING:
+    from orbit.protocol.json.strict import Value
+    from orbit.protocol.worker.assignment import AssignedTask
+    from orbit.sdk.runner.call import AnyCall
+    from orbit.sdk.runner.outcome import Word
+    from receiver.app.definition import App
+    from receiver.outbox.revocations import Revocation
+    from receiver.outbox.revoked import Revoked
+
+
+class AppGate:
+    """The `Gate` of an App's worker."""
+
+    def __init__(self) -> None:
+        self.revoked: Revoked | None = None
+        """None in a worker without the application's database."""
+
+    def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> Lookup | None:
+        """Return what can revoke a task."""
+        return Lookup(key, (target("key", key),), reach_s=0) if key else None
+
+    async def admit(self, task: AssignedTask) -> Word | None:
+        """Withdraw a revoked task. Safe to cancel."""
+        return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
+
+    def began(self, task: AssignedTask, call: AnyCall) -> None:
+        """Do nothing, because `cancel` does not stop a running task."""
+
+    def ended(self, call: AnyCall) -> Word | None:
+        """Return the handler's own outcome."""
+        return call.word
+
+    async def _revocation_of(self, task: AssignedTask) -> Revocation | None:
+        lookup = self.lookup_for(task.key, task.payload_version, task.payload)
+        return await self.revoked.find(lookup) if self.revoked and lookup else None
+
+
+def gate_of(app: App) -> AppGate:
+    """Return the gate that an extension has given the App, or else give it the usual one."""
+    registry = registry_of(app)
+    if not isinstance(registry.gate, AppGate):
+        registry.gate = AppGate()
+    return registry.gate

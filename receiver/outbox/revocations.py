@@ -1,0 +1,73 @@
+"""A revocation is a row that commits with its caller, and that a worker looks up before it calls a task. No I/O.
+
+A cancellation in Orbit would not do. It cannot join the caller's transaction, and Orbit may not have the task yet: it
+can be in the outbox, or be a retry or a later step of a chain.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import datetime
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_key
+from orbit.sdk.errors import InvalidRequest
+from receiver.outbox.request import queue_for
+
+Kind: TypeAlias = Literal["key", "id", "stamp"]
+
+REVOKED: Final = "REVOKED"
+"""The error code of a task that a revocation has kept from running, or has stopped."""
+
+INSERT: Final = (
+    "INSERT INTO receiver_revocations (kind, target, queue_id, terminate_signal, revoked_at)"
+    " VALUES (%(kind)s, UNHEX(%(target_hex)s), %(queue_id)s, %(terminate_signal)s, UTC_TIMESTAMP(6))"
+    " AS new ON DUPLICATE KEY UPDATE revoked_at = new.revoked_at, terminate_signal = new.terminate_signal"
+)
+
+_TARGET_LENGTH: Final = 255
+
+
+class Target(NamedTuple):
+    """What a revocation names: the key of an App's task, or Celery's id or stamp."""
+
+    kind: Kind
+    text: str
+
+
+class Revocation(NamedTuple):
+    """With a signal, such as SIGTERM, it also stops a running task."""
+
+    revoked_at: datetime
+    terminate_signal: str | None
+
+    def covers(self, sent_at: datetime | None, reach_s: float) -> bool:
+        """Whether a task is meant. One that was sent more than `reach_s` later only uses the same name again."""
+        return sent_at is None or (sent_at - self.revoked_at).total_seconds() <= reach_s
+
+
+def target(kind: Kind, text: str) -> Target:
+    """Return a target that fits into its column. Stored rows have this form, so it may never change."""
+    if len(text) > _TARGET_LENGTH:
+        text = hashlib.sha256(text.encode()).hexdigest()
+    return Target(kind, text)
+
+
+def values_for_key(key: str, queue_id: str | None, configured_queue: str | None = None) -> dict[str, str | None]:
+    """Return the parameters of `INSERT` for an App's task. Raises InvalidRequest."""
+    try:
+        return values_of(target("key", parse_key(key, "key")), queue_for(queue_id, configured_queue))
+    except InvalidValue as error:
+        raise InvalidRequest(str(error)) from None
+
+
+def values_of(revoked: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
+    """Return the parameters of `INSERT`."""
+    return {
+        "kind": revoked.kind,
+        # As hexadecimal digits, no character set of the application's connection can change it.
+        "target_hex": revoked.text.encode().hex(),
+        "queue_id": queue_id,
+        "terminate_signal": terminate_signal,
+    }

@@ -1,0 +1,104 @@
+"""Look up the revocations of tasks, with the receiver's connections. See `revocations`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.errors import NotCommitted, log_fields
+from orbit.runtime.grouped_calls import GroupedCalls
+from orbit.runtime.logs import get_logger
+from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.outbox.request import valid_time
+from receiver.outbox.revocations import Revocation, Target
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+
+CALL_S: Final = 5.0
+AGAIN_S: Final = 0.5
+_TASKS_AT_ONCE: Final = 64
+
+# The second part adds a row without a kind unless the table is empty.
+FIND: Final = sql(
+    "(SELECT kind, target, revoked_at, terminate_signal FROM receiver_revocations"
+    " WHERE kind IN $kinds AND target IN $targets AND queue_id IN ('', $queue_id))"
+    " UNION ALL (SELECT NULL, NULL, NULL, NULL FROM receiver_revocations LIMIT 1)"
+)
+SENT_AT: Final = sql(
+    "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
+)
+
+_log: Final = get_logger(__name__)
+
+
+class Lookup(NamedTuple):
+    """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`."""
+
+    key: str
+    targets: tuple[Target, ...]
+    reach_s: float
+
+
+class Revoked:
+    """Create it in the event loop of the lanes. `find` is for the worker's loop, which can be another one."""
+
+    def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
+        self._rows = Rows(lanes, {"queue_id": queue_id}, CALL_S)
+        self._loop = asyncio.get_running_loop()
+        self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
+        self._in_use = True
+        """Whether the table had any row at the last look."""
+        self._failing = False
+
+    async def start(self) -> None:
+        """Learn whether the application revokes tasks at all. Safe to cancel."""
+        try:
+            await self._read([Lookup("", (Target("key", ""),), 0)])
+        except NotCommitted:
+            self._in_use = True
+
+    async def find(self, lookup: Lookup) -> Revocation | None:
+        """Return the newest revocation of a task. Safe to cancel.
+
+        While the database does not answer, this waits. But the tasks of an application that revokes nothing do not
+        depend on its database, so they go on.
+        """
+        while True:
+            try:
+                found = await self._calls.call(lookup)
+            except NotCommitted as error:
+                if not self._in_use:
+                    return None
+                if not self._failing:
+                    _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
+                self._failing = True
+                await asyncio.sleep(AGAIN_S)
+            else:
+                self._failing = False
+                return found
+
+    async def _in_own_loop(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
+        # Cancelling a statement would close its connection.
+        return await asyncio.shield(
+            asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
+        )
+
+    async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
+        targets = {target for lookup in lookups for target in lookup.targets}
+        kinds, texts = sorted({one.kind for one in targets}), sorted({one.text for one in targets})
+        rows = await if_migrated(self._rows.fetch(FIND, kinds=kinds, targets=texts)) or []
+        self._in_use = bool(rows)
+        stored = [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in rows if kind]
+        return [await self._newest(lookup, stored) for lookup in lookups]
+
+    async def _newest(self, lookup: Lookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
+        own = [revocation for target, revocation in stored if target in lookup.targets]
+        if not own:
+            return None
+        newest = max(own, key=lambda one: one.revoked_at)
+        ((sent_at,),) = await self._rows.fetch(SENT_AT, key=lookup.key)
+        return newest if newest.covers(sent_at and valid_time(sent_at), lookup.reach_s) else None
