@@ -23,12 +23,14 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import failures, revoking, writing
+from receiver.celery import bodies, failures, revoking, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.gate import CeleryGate
 from receiver.celery.messages import (
     ANNOUNCE,
     CARRIER,
+    LARGE,
+    LARGE_ANNOUNCE,
     MAPS,
     PAYLOAD_VERSION,
     announcement,
@@ -43,10 +45,8 @@ from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.handler.router import STATES, NoRoute, Router
 from receiver.inbox.attempts import attempt_of
-from receiver.outbox.insert import by_payload
-from receiver.outbox.request import row_of, task_in
+from receiver.outbox.request import task_in
 from receiver.outbox.revocations import REVOKED
-from receiver.outbox.statement import statement_of
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -78,20 +78,20 @@ class Tasks:
             problem = f"cannot be imported: {class_name(error)} at {line_of(error)}"
             raise SettingsError("Celery's tasks", str(NotFound(problem, error))) from None
         trace.setup_worker_optimizations(self._celery, Run.hostname)
-        app.on(CARRIER)(self._pass_on)
+        for name in (CARRIER, LARGE):
+            app.on(name)(self._pass_on)
         app.add_handler(register(self._announce_revocation, ANNOUNCE, revoking.NOTICE_VERSION, PAYLOAD_VERSION), None)
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
         """Add the tasks, queues and result functions that Celery has got since the last call. Raises SettingsError."""
-        app, celery = self._app, self._celery
+        celery = self._celery
         try:
             for name in sorted(celery.tasks.keys() - self._names):
                 self._add(celery.tasks[name])
                 self._names.add(name)
             for queue in sorted(celery.amqp.queues.keys() - self._queues):
-                for name, function in ((CARRIER, self._run), (ANNOUNCE, self._announce)):
-                    app.add_handler(register(function, name, version_of(queue), PAYLOAD_VERSION), queue)
+                self._add_queue(queue)
                 self._queues.add(queue)
             for task, success, function in FUNCTIONS[self._functions :]:
                 if task.name in self._names:
@@ -99,6 +99,17 @@ class Tasks:
                 self._functions += 1
         except (InvalidConfiguration, TypeError, ValueError) as error:
             raise SettingsError("Celery's tasks", f"cannot be used: {error}") from None
+
+    def _add_queue(self, queue: str) -> None:
+        """Add the handlers that all tasks of a queue share."""
+        functions = {
+            CARRIER: self._run,
+            ANNOUNCE: self._announce,
+            LARGE: bodies.running(self._run),
+            LARGE_ANNOUNCE: bodies.announcing(self._announce),
+        }
+        for name, function in functions.items():
+            self._app.add_handler(register(function, name, version_of(queue), PAYLOAD_VERSION), queue)
 
     def _add(self, task: Any) -> None:
         name = name_of(task.name)
@@ -179,7 +190,8 @@ class Tasks:
             sent = task_in(request, event.queue_id)
             if sent.payload_version == PAYLOAD_VERSION:
                 task = announcement(json.loads(bytes(sent.payload)), **end)
-                await tx.execute(statement_of(by_payload(row_of(*task), task.key)))
+                for statement in writing.statements(task):
+                    await tx.execute(statement)
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
