@@ -25,7 +25,7 @@ _TASKS_AT_ONCE: Final = 64
 # The second part adds a row without a kind unless the table is empty.
 FIND: Final = sql(
     "(SELECT kind, target, revoked_at, terminate_signal FROM receiver_revocations"
-    " WHERE kind IN $kinds AND target IN $targets AND queue_id IN ('', $queue_id))"
+    " WHERE kind IN ($kinds) AND target IN ($targets) AND queue_id IN ('', $queue_id))"
     " UNION ALL (SELECT NULL, NULL, NULL, NULL FROM receiver_revocations LIMIT 1)"
 )
 SENT_AT: Final = sql(
@@ -82,10 +82,7 @@ class Revoked:
                 return found
 
     async def _in_own_loop(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
-        # Cancelling a statement would close its connection.
-        return await asyncio.shield(
-            asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
-        )
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
 
     async def _read(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
         targets = {target for lookup in lookups for target in lookup.targets}
