@@ -15,6 +15,7 @@ import msgspec
 
 from orbit.protocol.json.decoding import Decoder, path_of
 from orbit.protocol.limits import Limits
+from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
@@ -130,6 +131,7 @@ def as_result_function(body: Callable[..., Any], typed: RegisteredHandler) -> Fu
 
     @wraps(body)
     def call(tx: object, event: Event) -> object:
+        enter_task(event.task_id, event.handler, event.labels)
         bound = signature.bind_partial()
         bound.arguments.update({name: typed.read(payload_in(event), event.labels) for name in names})
         if "tx" in signature.parameters:

@@ -64,6 +64,8 @@ class CeleryExtension(Extension):
         """Follow the settings of Celery's worker."""
         if app.celery is None:
             return None
+        from orbit.sdk.runner.service import registry_of
         from receiver.celery.worker import Worker
 
+        registry_of(app).keeps_programs = True
         return Worker(app, options)

@@ -25,6 +25,7 @@ from kombu import serialization
 from kombu.exceptions import EncodeError
 
 from orbit.runtime.exceptions import class_name
+from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
@@ -75,6 +76,7 @@ class Run:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
+        rename_task(task.name, self._request.id)
         self._context = self._request.request_dict | {"is_eager": False} | (got.payload[2] or {})
         self._hard_s = seconds(self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit)
         self._arguments = (self._request.id, self._request.args, self._request.kwargs, self._context)

@@ -15,6 +15,7 @@ from msgspec import Raw
 from orbit.protocol.limits import Limits
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
+from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
 from orbit.sdk.runner.service import registry_of
@@ -152,6 +153,7 @@ class Tasks:
         return None
 
     def _run_body(self, tx: SyncTransaction, event: Event) -> None:
+        enter_task(event.task_id, event.handler, event.labels)
         message = json.loads(exactly_once.payload_in(event))
         task, attempt = self._task_of(message), attempt_of(event.event_id)
         run = Run(task, message)

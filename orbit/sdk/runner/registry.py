@@ -32,6 +32,8 @@ class Registry:
         self.processes = False
         self.max_tasks_per_child: int | None = None
         self.max_bytes_per_child: int | None = None
+        self.keeps_programs = False
+        """Whether the programs that finished tasks have left running outlive their child."""
         self.around_child: Callable[[], AbstractContextManager[object]] = nullcontext
         """A child enters it before its first task, and leaves it unless it is killed."""
         self.gate: Gate | None = None

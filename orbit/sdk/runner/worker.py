@@ -98,7 +98,9 @@ class Worker:
         registry = self._registry
         if self._server is None and registry.processes and not all(one.is_async for one in registry.offered.values()):
             registry.in_use = True
-            self._server = ForkServer(int(registry.concurrency), partial(serve, registry))
+            self._server = ForkServer(
+                int(registry.concurrency), partial(serve, registry), keeps_programs=registry.keeps_programs
+            )
 
     async def run(self, client: OrbitClient) -> RunnerCounts:
         registry = self._registry

@@ -15,6 +15,7 @@ from typing import Final
 
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
+from orbit.runtime.task_logs import about_task
 from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Broke, Code, Word
@@ -368,7 +369,9 @@ class Children:
         if child in self._idle:
             self._idle.remove(child)
         if call is not None:
-            call.exited(end, stacks)
+            task = call.job.task
+            with about_task(task.task_id, task.handler, task.labels):
+                call.exited(end, stacks)
         elif child.pid and not child.retired and not end.killed:
             _log.warning("worker: a child process ended with %s while it had no task", name_of(end))
         if child.used or self._closing:
