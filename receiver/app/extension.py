@@ -13,9 +13,11 @@ if TYPE_CHECKING:
     from collections.abc import Collection
     from contextlib import AbstractAsyncContextManager
 
+    from orbit.mysql.pool import LanePool
     from orbit.protocol.http.permissions import Permission
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
+    from receiver.settings import ConsumeSettings
 
 
 class WorkOptions(NamedTuple):
@@ -32,7 +34,9 @@ class Companion(Protocol):
     waits_for_tasks: bool
     """Whether a drain lasts until the running tasks end, unless the command limits it."""
 
-    def serving(self, shutdown: Shutdown) -> AbstractAsyncContextManager[None]:
+    def serving(
+        self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool
+    ) -> AbstractAsyncContextManager[None]:
         """Return a context that lasts from the worker's start until the end of its drain."""
 
 

@@ -1,54 +1,94 @@
-"""A transport of kombu that can only publish tasks. All else fails at once, because nobody would ever answer."""
+"""A transport of kombu for sending tasks and remote commands. All else fails at once, because nobody would answer."""
 
 from __future__ import annotations
 
 import warnings
-from typing import Any, Final, NoReturn
+from dataclasses import dataclass
+from queue import Empty
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+from uuid import uuid4
 
 from kombu.transport import virtual
 
 from orbit.runtime.advice import as_typed
 from receiver.celery import writing
 from receiver.celery.apps import sender_of
+from receiver.celery.control.refused import NotOffered
 from receiver.celery.messages import Message
+
+if TYPE_CHECKING:
+    from receiver.celery.control.client import Replies
+
+_MAILBOX: Final = ".pidbox"
+"""How kombu ends the names of remote control's exchanges and queues."""
 
 _CONSUMING: Final = (
     "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on Orbit's page"
     " instead of through events, and use a result backend other than rpc://"
 )
-_CONTROL: Final = (
-    "the outbox has no remote control and no broadcasts: instead of revoke, use `orbit task cancel`, or let the task"
-    " check whether it is still needed; instead of inspect and ping, use `orbit task list` and `receiver work --http`"
+_BROADCAST: Final = "the outbox cannot send a task to all workers: use a remote control command of your own"
+_COUNTING: Final = (
+    "the outbox cannot count a queue: use the metric receiver_tasks_waiting of `receiver work --http`, or"
+    " `orbit task list --state waiting`"
 )
-_COUNTING: Final = "the outbox cannot count or purge a queue: use `orbit task list` and `orbit task cancel --all`"
+_PURGING: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
 
-class NotOffered(NotImplementedError, OSError):
-    """Only a broker can do this; the message says what to use. Applications catch OSError for a broker that is away."""
+def _refuse_to_count(*_: object, **__: object) -> NoReturn:
+    """The tasks wait in Orbit, for which a sender has no credentials."""
+    raise NotOffered(as_typed(_COUNTING))
+
+
+@dataclass(frozen=True)
+class Declared:
+    """Stands for kombu's tuple `(queue, message_count, consumer_count)`. Only reading a count raises NotOffered."""
+
+    queue: str
+    message_count = property(_refuse_to_count)
+    consumer_count = property(_refuse_to_count)
+
+    def __getitem__(self, index: int) -> str:
+        if index != 0:
+            _refuse_to_count()
+        return self.queue
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
     """Writes each task's message into the outbox, in the thread of the caller."""
 
+    _replies: Replies | None = None
+
     def basic_publish(self, message: Message, exchange: str, routing_key: str, **_: object) -> None:
-        """Write a task for each queue that the message is routed to."""
-        name, celery = message["headers"].get("task"), sender_of(message)
-        if celery is not None and exchange == celery.conf.event_exchange:
+        """Write a remote command, or a task for each queue that the message is routed to."""
+        celery = sender_of(message)
+        is_broadcast = self.typeof(exchange).type == "fanout"
+        self._inplace_augment_message(message, exchange, routing_key)
+        if celery is None:
+            raise NotOffered("the outbox only takes messages of a Celery app with this broker_transport")
+        if exchange == celery.conf.event_exchange:
             # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
             warnings.warn(
                 "the outbox drops Celery's events; use Orbit's page and metrics", RuntimeWarning, stacklevel=1
             )
-            return
-        if self.typeof(exchange).type == "fanout":
-            raise NotOffered(as_typed(_CONTROL))
-        if celery is None or name is None:
-            raise NotOffered("the outbox only takes tasks, with task_protocol=2, of an app with this broker_transport")
+        elif is_broadcast and exchange.endswith(_MAILBOX):
+            from receiver.celery.control import client  # most senders never need it
+
+            client.publish(celery, exchange, message)
+        elif is_broadcast:
+            raise NotOffered(_BROADCAST)
+        else:
+            self._publish_task(celery, message, exchange, routing_key)
+
+    def _publish_task(self, celery: Any, message: Message, exchange: str, routing_key: str) -> None:
+        name = message["headers"].get("task")
+        if name is None:
+            raise NotOffered("the outbox only takes tasks, with task_protocol=2")
         if exchange:
             for queue in list(celery.amqp.queues.values()):  # a broker would know their bindings from the workers
                 queue(self).declare()
-        if not (queues := self._lookup(exchange, routing_key)):
+        queues = self._lookup(exchange, routing_key)
+        if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
-        self._inplace_augment_message(message, exchange, routing_key)
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue})
 
@@ -56,15 +96,44 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         """Keep a text as it is, so that a person can read the payload."""
         return super().encode_body(body, "utf-8" if isinstance(body, str) else "base64")
 
-    def basic_consume(self, *_: object, **__: object) -> NoReturn:
-        raise NotOffered(as_typed(_CONSUMING))
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Declared:
+        """Accept any queue. A passive declaration is only made for its counts, so it raises NotOffered at once."""
+        if passive:
+            _refuse_to_count()
+        if queue and queue.endswith(_MAILBOX) and ".reply." not in queue:  # `celery worker` declares its mailbox
+            raise NotOffered(as_typed(_CONSUMING))
+        return Declared(queue or f"amq.gen-{uuid4()}")
+
+    def basic_consume(self, queue: str, *arguments: object, **options: object) -> None:
+        """Begin to collect the replies to a remote command. Any other queue raises NotOffered."""
+        from receiver.celery.control import client
+
+        self._replies = client.take_replies() if queue.endswith(_MAILBOX) else None
+        if self._replies is None:
+            raise NotOffered(as_typed(_CONSUMING))
+        super().basic_consume(queue, *arguments, **options)
+
+    def _get(self, *_: object, **__: object) -> Message:
+        if self._replies is None:
+            raise NotOffered(as_typed(_CONSUMING))
+        reply = next(self._replies, None)
+        if reply is None:
+            raise Empty
+        return reply
+
+    def after_reply_message_received(self, queue: str) -> None:
+        """Stop collecting replies. kombu also calls this after an error."""
+        for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
+            self.queue_unbind(queue, exchange, routing_key, arguments)
+        if self._replies is not None:
+            self._replies.close()
+            self._replies = None
 
     def _purge(self, *_: object, **__: object) -> NoReturn:
-        raise NotOffered(as_typed(_COUNTING))
+        raise NotOffered(as_typed(_PURGING))
 
-    _get = basic_consume
-    client = property(_purge)  # applications take Redis's client for the length of a queue
-    _has_queue = _purge  # only a passive declaration asks this, for the number of messages
+    _size = _refuse_to_count
+    client = property(_refuse_to_count)  # applications take Redis's client for the length of a queue
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
@@ -73,3 +142,5 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     Channel = Channel
     driver_type = driver_name = "orbit"
     default_connection_params: Final[dict[str, object]] = {}  # or kombu would warn of a missing host
+    polling_interval = 0.05
+    """The seconds between two looks for replies."""

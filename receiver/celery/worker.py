@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signals
@@ -22,13 +22,19 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
 from receiver.celery import bootsteps, transactional
+from receiver.celery.apps import TRANSPORT
+from receiver.celery.control.listener import Listener
+from receiver.celery.control.node import Consumer, Node
 from receiver.celery.messages import is_exactly_once
 from receiver.celery.running import Run, seconds
+from receiver.celery.tasks import tasks_of
 
 if TYPE_CHECKING:
+    from orbit.mysql.pool import LanePool
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
     from receiver.app.extension import WorkOptions
+    from receiver.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)
 
@@ -43,38 +49,58 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     waits_for_tasks = True
 
     def __init__(self, app: App, options: WorkOptions) -> None:
-        celery, registry = app.celery, registry_of(app)
-        concurrency, processes = options.concurrency, options.processes
+        self._app = app
+        celery = app.celery
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
             raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
         _check_time_limits(celery)
-        if unknown := sorted(set(app.queues or ()) - app.queue_names):
-            todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
-            _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
-        for queue in unknown:
-            celery.amqp.queues.add(celery.amqp.queues.new_missing(queue))
-        pool = ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool)
-        self._forks = "prefork" in str(pool) if processes is None else processes
+        _add_unknown_queues(app)
+        pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
+        self._forks = "prefork" in pool if options.processes is None else options.processes
         Run.hostname = host_format(default_nodename(options.hostname))
         with importing_application():
             super().__init__(
                 celery,
                 Run.hostname,
-                concurrency=concurrency,
+                concurrency=options.concurrency,
                 pool_cls="prefork" if self._forks else "threads",
                 use_eventloop=False,  # so that the timer gets a thread
             )
         self.controller = self  # the sender of `worker_ready` has this member
-        app.concurrency = 1 if "solo" in str(pool) and not concurrency else min(self.concurrency, CAPACITY_MAX)
-        if self._forks:
-            most_kib = self.max_memory_per_child
-            registry.set_processes(True, self.max_tasks_per_child or None, 1024 * most_kib if most_kib else None)
-            registry.around_child = self._in_child
-        elif "solo" in str(pool):
-            signals.worker_process_init.send(sender=None)
-        for what, todo in _not_offered(celery, str(pool), forks=self._forks):
+        self._set_up_pool(solo="solo" in pool, given_concurrency=options.concurrency)
+        for what, todo in _not_offered(celery, pool, forks=self._forks):
             _log.warning("setting of Celery has no effect", setting=what, todo=todo)
         signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=celery.conf)
+
+    def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
+        if solo and not given_concurrency:
+            self._app.concurrency = 1
+        else:
+            self._app.concurrency = min(self.concurrency, CAPACITY_MAX)
+        if self._forks:
+            most_tasks = self.max_tasks_per_child or None
+            most_bytes = 1024 * self.max_memory_per_child if self.max_memory_per_child else None
+            registry = registry_of(self._app)
+            registry.set_processes(True, most_tasks, most_bytes)
+            registry.around_child = self._in_child
+        elif solo:
+            signals.worker_process_init.send(sender=None)
+
+    def stats(self) -> dict[str, object]:
+        """Answer `celery inspect stats`. Celery would ask its own pool and consumer."""
+        pool = {
+            "implementation": ALIASES["prefork" if self._forks else "threads"],
+            "max-concurrency": self._app.concurrency,
+        }
+        return {
+            **self.info(),
+            **self.blueprint.info(self),
+            "total": dict(tasks_of(self._app).gate.totals),
+            "pool": pool,
+            "prefetch_count": self._app.concurrency,  # a task is only taken for a free slot
+            "broker": {"transport": TRANSPORT},
+            "rusage": self.rusage(),
+        }
 
     def on_before_init(self, **options: object) -> None:
         signals.celeryd_init.send(sender=self.hostname, instance=self, conf=self.app.conf, options=options)
@@ -97,14 +123,40 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         signals.worker_process_shutdown.send(sender=self.hostname, pid=os.getpid(), exitcode=0)
 
     @asynccontextmanager
-    async def serving(self, shutdown: Shutdown) -> AsyncIterator[None]:
-        """Run the bootsteps, and send the signals. After a cancellation, what has begun runs on in its thread."""
+    async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
+        """Run the bootsteps and remote control, and send the signals.
+
+        After a cancellation, what has begun runs on in its thread.
+        """
+        remote_control = self._remote_control(shutdown, settings, lanes)
+        await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
+        try:
+            async with remote_control, self._ready(shutdown):
+                yield
+        finally:
+            self.app.loader.shutdown_worker()
+            await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
+            await _send(signals.worker_shutdown, sender=self)
+
+    def _remote_control(
+        self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool
+    ) -> AbstractAsyncContextManager[None]:
+        if not self.app.conf.worker_enable_remote_control:
+            return nullcontext()
+        app = self._app
+        node = Node(Consumer(self, app.queues or app.queue_names), tasks_of(app).gate.active)
+        # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
+        listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
+        return listener.listening()
+
+    @asynccontextmanager
+    async def _ready(self, shutdown: Shutdown) -> AsyncIterator[None]:
+        """Send `worker_ready` now, and `worker_shutting_down` when the drain begins."""
 
         async def tell_drain() -> None:
             await shutdown.drain.wait()
             await _send(signals.worker_shutting_down, sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
 
-        await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         await _send(signals.worker_ready, sender=self)
         telling = asyncio.create_task(tell_drain(), name="receiver-celery-signals")
         try:
@@ -113,15 +165,23 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         finally:
             shutdown.drain.set()
             await telling
-            self.app.loader.shutdown_worker()
-            await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
-            await _send(signals.worker_shutdown, sender=self)
 
 
 async def _send(signal: Any, **about: object) -> None:
     """A receiver may block, and may use Django's ORM."""
     if signal.receivers:
         await asyncio.to_thread(fresh_connections()(signal.send), **about)
+
+
+def _add_unknown_queues(app: App) -> None:
+    """Tell Celery of the queues in --queues that no route names."""
+    unknown = sorted(set(app.queues or ()) - app.queue_names)
+    if unknown:
+        todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
+        _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
+    queues = app.celery.amqp.queues
+    for name in unknown:
+        queues.add(queues.new_missing(name))
 
 
 def _check_time_limits(celery: Any) -> None:
@@ -135,18 +195,16 @@ def _check_time_limits(celery: Any) -> None:
 
 def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, str]]:
     """Yield each setting that has no effect here, with what to do."""
-    conf, tasks = celery.conf, celery.tasks.values()
-    if limited := sorted(one.name for one in tasks if one.rate_limit and not conf.worker_disable_rate_limits):
-        yield f"rate_limit of {', '.join(limited[:10])}", "limit Orbit's whole queue with `orbit queue limits`"
+    conf = celery.conf
     for name in ("worker_send_task_events", "task_send_sent_event"):
         if conf[name]:
             yield name, "use Orbit's page and metrics"
-    if not forks and any(one in pool for one in ("gevent", "eventlet")):
+    if not forks and ("gevent" in pool or "eventlet" in pool):
         yield "worker_pool", "tasks run in threads instead"
-    timed = conf.task_time_limit or conf.task_soft_time_limit
-    if not forks and (timed or any(one.time_limit or one.soft_time_limit for one in tasks)):
+    timed = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
+    if not forks and (timed or conf.task_time_limit or conf.task_soft_time_limit):
         yield "time limits", "they need the prefork pool, or --processes"
-    if bodies := sorted(one.name for one in tasks if is_exactly_once(one) and (one.time_limit or one.soft_time_limit)):
+    if bodies := sorted(task.name for task in timed if is_exactly_once(task)):
         yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
     if steps := bootsteps.left_out(celery):
         yield f"bootsteps {', '.join(steps)}", "require only the timer, or use worker_ready and worker_shutdown"

@@ -181,7 +181,7 @@ async def _work(
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
         async with AsyncExitStack() as stack:
             for companion in companions:
-                await stack.enter_async_context(companion.serving(shutdown))
+                await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))
             await stack.enter_async_context(working(app, settings, shutdown, drain_s))
             await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stalled))
             yield

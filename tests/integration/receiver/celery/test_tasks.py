@@ -148,10 +148,10 @@ async def test_priorities_have_the_order_of_the_earlier_broker(shop, monkeypatch
 async def test_what_is_not_offered_fails_at_once_and_writes_nothing(shop):
     control = jobs.app.control
     for error, call in (
-        (InvalidRequest, lambda: jobs.add.delay("x" * 510_000, "")),
+        (InvalidRequest, lambda: jobs.add.delay("x" * 2**24, "")),
         (InvalidRequest, lambda: jobs.credit.delay("x" * 270_000)),
-        (NotImplementedError, lambda: control.revoke("id")),
-        (NotImplementedError, control.inspect().active),
+        (NotImplementedError, control.pool_grow),
+        (NotImplementedError, control.inspect().scheduled),
         (NotImplementedError, control.purge),
         (OSError, lambda: jobs.app.connection_for_write().channel().client.llen("celery")),
         (NotImplementedError, lambda: jobs.slow.apply_async(exchange="nowhere", routing_key="x")),

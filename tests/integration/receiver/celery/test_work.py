@@ -38,7 +38,7 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
     await to_thread(jobs.moody.delay)
     await to_thread(jobs.crash.delay)
     async with (
-        working(variables, "--queues", "celery", task_default_rate_limit="1/s") as process,
+        working(variables, "--queues", "celery", worker_direct=True) as process,
         OrbitClient.from_environment(variables) as client,
     ):
         assert await eventually(lambda: ends(shop), lambda found: len(found) == 4) == [
@@ -56,7 +56,7 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
     assert (started["concurrency"], started["processes"]) == (2, True)
     (review,) = await process.logged(message("task needs review"))
     assert (review["handler"], review["level"]) == ("jobs.crash", "warning")
-    assert any("rate_limit" in line.get("setting", "") for line in process.log)
+    assert any("worker_direct" in line.get("setting", "") for line in process.log)
 
 
 async def test_celerys_options_a_time_limit_as_text_and_steps_that_cannot_run(variables, shop):

@@ -1,0 +1,56 @@
+"""Send a command, and collect its replies."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from receiver.celery import revoking
+from receiver.celery.control.refused import check_offered
+from receiver.celery.control.replies import reply_message
+from receiver.celery.messages import received
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from typing import TypeAlias
+
+    from receiver.celery.messages import Message
+
+    Replies: TypeAlias = Generator[Message | None, None, None]
+    """Yields the next reply, or None if there is none yet. Close it to release its connection."""
+
+_REVOKED: Final = {"outbox": {"ok": "revocation written for all workers"}}
+
+_EXPECTED: Final[ContextVar[Replies | None]] = ContextVar("receiver_celery_replies", default=None)
+"""kombu publishes a command on one channel, and then collects its replies on another one, in the same thread."""
+
+
+def publish(celery: Any, exchange: str, message: Message) -> None:
+    """Send a command. Raises NotOffered, the errors of wrong settings, and kombu's OperationalError.
+
+    A revocation commits with the caller's transaction. Any other command commits at once, because its caller may wait
+    for the replies.
+    """
+    command = received(message, [message["content-type"]]).payload  # this process has just serialized it
+    method, ticket = command["method"], command.get("ticket")
+    check_offered(method)
+    if method in revoking.METHODS:
+        revoking.publish(celery, method, command["arguments"])
+        _EXPECTED.set(_confirm_revocation(celery, ticket) if ticket else None)
+        return
+    from receiver.celery.control import database  # a process that only sends or revokes tasks loads no SQLAlchemy
+
+    database.write_command(exchange, message)
+    _EXPECTED.set(database.read_replies(ticket) if ticket else None)
+
+
+def take_replies() -> Replies | None:
+    """Return the replies to the command that the caller has just published, or None if it has asked for none."""
+    replies = _EXPECTED.get()
+    _EXPECTED.set(None)
+    return replies
+
+
+def _confirm_revocation(celery: Any, ticket: str) -> Replies:
+    """No worker could answer, because the revocation may not be committed yet. It also holds if none is running."""
+    yield reply_message(celery.control.mailbox, ticket, _REVOKED)

@@ -1,0 +1,110 @@
+"""The client's side of the table. Each call has its own connection, so it joins no transaction, and no fork shares it.
+
+It connects as a worker does, also with Django, whose connections refuse SQL in a thread with an event loop.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import pymysql
+from kombu.exceptions import OperationalError
+from kombu.utils import json
+
+from orbit.mysql.connection.blocking import connect
+from orbit.mysql.dsn import DSN
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
+from orbit.runtime.advice import as_typed
+from orbit.runtime.settings import Environment
+from receiver.celery.control import table
+from receiver.celery.control.refused import NotOffered
+from receiver.django.installed import alias, django_settings, is_configured
+from receiver.inbox.names import DSN_VARIABLE
+from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
+from receiver.outbox.rows import RECEIVED_QUEUES
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+
+    from receiver.celery.messages import Message
+
+_WAIT_S: Final = 5
+_NEEDS: Final = {
+    NO_SUCH_TABLE: "the table receiver_control: run `receiver migrate` or Django's migrate",
+    TABLE_DENIED: "SELECT, INSERT and UPDATE on the table receiver_control, and SELECT on receiver_state",
+}
+_AMBIGUOUS: Final = f"several queues use this database, so set {QUEUE_VARIABLE} to say whose workers get the command"
+
+
+def write_command(exchange: str, message: Message) -> None:
+    """Commit a command. Raises NotOffered, and kombu's OperationalError, after which the command may be there."""
+    queue_id = _queue_id()
+    row = table.new_row(queue_id, exchange, table.text_of(message))
+    with _own_cursor(autocommit=False) as cursor:
+        if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
+            raise NotOffered(_AMBIGUOUS)
+        if cursor.execute(table.LOCK_EXPIRED.sql()):
+            (slot,) = cursor.fetchone()
+            cursor.execute(table.OVERWRITE.sql(row | {"slot": slot}))
+        else:
+            cursor.execute(table.ADD.sql(row))
+        cursor.connection.commit()
+
+
+def read_replies(ticket: str) -> Generator[Message | None, None, None]:
+    """Yield each reply once, and None whenever there is no new one. Raises as `write_command` does."""
+    queue_id = _queue_id()
+    seen: set[str] = set()
+    with _own_cursor(autocommit=True) as cursor:
+        while True:
+            cursor.execute(table.READ.sql(table.unread(queue_id, ticket, seen)))
+            rows = cursor.fetchall()
+            for message_id, _, text in rows:
+                seen.add(message_id)
+                yield json.loads(text)
+            if not rows:
+                yield None
+
+
+@contextmanager
+def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
+    dsn = _dsn_of_django() if is_configured() else _parse(Environment(os.environ).secret(DSN_VARIABLE))
+    try:
+        connection = connect(
+            dsn, autocommit=autocommit, row_lock_s=_WAIT_S, metadata_lock_s=_WAIT_S, answer_s=2 * _WAIT_S
+        )
+        try:
+            yield connection.cursor()
+        finally:
+            with suppress(pymysql.MySQLError):
+                connection.close()
+    except pymysql.MySQLError as error:
+        if error.args and error.args[0] in _NEEDS:
+            raise NotOffered(as_typed(f"remote control needs {_NEEDS[error.args[0]]}")) from error
+        raise OperationalError(f"remote control cannot use the database: {error}") from error
+
+
+def _queue_id() -> str:
+    configured = getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None
+    return queue_for(None, configured)
+
+
+def _dsn_of_django() -> DSN:
+    """This needs only the settings, because a probe may skip `django.setup()`."""
+    from django.db import connections
+
+    from receiver.django.config import dsn_of, name_of
+
+    database = connections.settings[alias()]
+    variables = {
+        name: str(os.environ.get(name) or getattr(django_settings(), name, None) or "")
+        for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
+    }
+    text = Environment(variables).optional_secret(DSN_VARIABLE) or dsn_of(database)
+    return _parse(text).with_database(name_of(database))  # a test of Django must not reach the real workers
+
+
+def _parse(text: str) -> DSN:
+    return DSN.parse(text, source=DSN_VARIABLE)

@@ -1,0 +1,139 @@
+"""Let a worker poll for commands, and write its replies. Its connections count as the receiver's."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.runtime.exceptions import class_name, line_of
+from orbit.runtime.logs import get_logger
+from receiver.celery.control import table
+from receiver.inbox.access import again, if_migrated
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+    from typing import Never
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter
+    from orbit.mysql.transaction import Transaction
+    from receiver.celery.control.node import Node, Reply
+    from receiver.settings import ConsumeSettings
+
+POLL_S: Final = 0.35
+"""Fewer than three statements a second, and most of Celery's default timeout of 1 s is left for the reply."""
+UNAVAILABLE_S: Final = 2.0
+"""The pause while the table or the database is missing."""
+CALL_S: Final = 5.0
+
+_log: Final = get_logger(__name__)
+
+
+class Listener:
+    """Executes each command at most once, and none that was written before this object was made.
+
+    So neither a restart nor a restore repeats a `shutdown`. While `stalled` returns a reason, nothing is answered.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        settings: ConsumeSettings,
+        lanes: LanePool,
+        *,
+        stalled: Callable[[], str | None],
+        shut_down: Callable[[], None],
+    ) -> None:
+        self._node = node
+        self._queue_id = settings.credentials.queue_id
+        self._allowance = settings.allowance
+        self._lanes = lanes
+        # The pool's writers can all be busy with exactly_once bodies, which may even be waiting for our reply.
+        self._writer = Lane(settings.dsn, name="receiver-control", hosts=lanes.hosts, allowance=self._allowance)
+        self._thread = ThreadPoolExecutor(1, "receiver-control")
+        self._stalled = stalled
+        self._shut_down = shut_down
+        self._started_at = time.monotonic()
+        self._seen_at: dict[str, float] = {}
+        self._failing = False
+
+    @asynccontextmanager
+    async def listening(self) -> AsyncIterator[None]:
+        """Answer commands within this context. Safe to cancel; a handler that has begun runs on in its thread."""
+        async with self._writer:
+            polling = asyncio.create_task(self._run(), name="receiver-control")
+            try:
+                with self._allowance.keeping_one_more():  # or each probe would cause a login
+                    yield
+            finally:
+                polling.cancel()
+                self._thread.shutdown(wait=False)
+                await asyncio.wait([polling])
+
+    async def _run(self) -> Never:
+        while True:
+            try:
+                pause_s = POLL_S if self._stalled() else await self._poll()
+            except Exception as error:  # noqa: BLE001 - no task depends on remote control
+                if not self._failing:
+                    _log.warning("remote control does not answer", reason=_reason(error))
+                self._failing = True
+                pause_s = UNAVAILABLE_S
+            await asyncio.sleep(pause_s)
+
+    async def _poll(self) -> float:
+        """Answer the new commands, and return the pause before the next poll."""
+        self._forget_expired()
+        rows = await if_migrated(self._lanes.read(self._read, budget_s=CALL_S))
+        if rows is None:
+            return UNAVAILABLE_S
+        for message_id, queue_id, text in rows:
+            self._seen_at[message_id] = time.monotonic()
+            try:
+                if reply := await self._execute(text):
+                    await self._send(queue_id, reply)
+            finally:
+                if self._node.wants_shutdown:  # only now, because the end of the drain would cancel the reply
+                    self._shut_down()
+        return 0 if len(rows) == table.PAGE else POLL_S
+
+    def _forget_expired(self) -> None:
+        oldest = time.monotonic() - 2 * table.LIFETIME_S  # twice, because the database's clock may be set back
+        self._seen_at = {message_id: at for message_id, at in self._seen_at.items() if at > oldest}
+
+    async def _read(self, transaction: Transaction) -> list[tuple[str, ...]]:
+        # An age instead of a time, so that this host's clock need not agree with the database's.
+        age_s = time.monotonic() - self._started_at
+        wanted = table.unread(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
+        return await transaction.fetch(table.READ, wanted)
+
+    async def _execute(self, text: str) -> Reply | None:
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, self._node.execute, text)
+        except Exception as error:  # noqa: BLE001 - a serializer can raise anything
+            _log.warning("remote command cannot be read", reason=_reason(error))
+            return None
+
+    async def _send(self, queue_id: str, reply: Reply) -> None:
+        write = partial(_write, table.new_row(queue_id, reply.ticket, reply.text))
+        await again(partial(self._writer.run, write, budget_s=CALL_S), tries=2, pause_s=0)
+        self._failing = False  # a poll proves too little: a read-only server would cause a warning for each probe
+
+
+async def _write(row: dict[str, Parameter], transaction: Transaction) -> None:
+    if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
+        (slot,) = expired
+        await transaction.execute(table.OVERWRITE, row | {"slot": slot})
+    else:
+        await transaction.execute(table.ADD, row)
+
+
+def _reason(error: Exception) -> str:
+    """The text of another exception could have a command's arguments."""
+    return str(error) if isinstance(error, DatabaseError) else f"{class_name(error)} at {line_of(error)}"

@@ -1,0 +1,111 @@
+"""Execute a command with Celery's handlers, and with those that the application has registered."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from celery.utils.collections import AttributeDict
+from celery.utils.functional import maybe_list
+from celery.worker.control import Panel, nok, ok
+from celery.worker.request import Request
+from kombu import pidbox
+from kombu.exceptions import EncodeError
+from kombu.utils import json
+
+from orbit.sdk.usercode.django import fresh_connections
+from receiver.celery import large, revoking
+from receiver.celery.control.refused import check_offered
+from receiver.celery.control.replies import reply_message
+from receiver.celery.control.table import text_of
+from receiver.celery.messages import received
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from receiver.celery.messages import Message
+
+
+class Reply(NamedTuple):
+    """A reply as it is stored, and the ticket of its command."""
+
+    ticket: str
+    text: str
+
+
+class Consumer:
+    """What the handlers find as `state.consumer`. It has no pool and no connection."""
+
+    def __init__(self, worker: Any, queue_names: Iterable[str]) -> None:
+        self.app = worker.app
+        self.controller = worker
+        self.hostname = worker.hostname
+        self.timer = worker.timer
+        known = worker.app.amqp.queues
+        self.task_consumer = AttributeDict(queues=[known[name] for name in sorted(queue_names) if name in known])
+
+    def reset_rate_limits(self) -> None:
+        """Do nothing, because a task's `rate_limit` is read again for each call."""
+
+
+class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
+    """One worker in Celery's mailbox, for one command at a time.
+
+    `running` returns the message, the process id and the start time of each running task.
+    """
+
+    def __init__(self, consumer: Consumer, running: Callable[[], Iterable[tuple[Message, int, float]]]) -> None:
+        self._celery = consumer.app
+        state = AttributeDict(app=self._celery, hostname=consumer.hostname, consumer=consumer, tset=set)
+        super().__init__(consumer.hostname, state, handlers=Panel.data, mailbox=self._celery.control.mailbox)
+        self._running = running
+        self._reply: Reply | None = None
+        self.wants_shutdown = False
+
+    def execute(self, text: str) -> Reply | None:
+        """Execute a stored command if it is for this worker. This blocks, and raises if the text cannot be read."""
+        message = received(json.loads(text), self.mailbox.accept)
+        self._reply = None
+        self.mailbox.clock.forward()
+        self.handle_message(message.payload, message)
+        return self._reply
+
+    def handle(self, method: str, arguments: dict[str, Any]) -> object:
+        """Return what the command's handler returns. kombu turns an exception into a reply."""
+        check_offered(method)
+        if method in revoking.METHODS:
+            return nok("a revocation is written by its sender")
+        # Celery's handlers for these would look in this process, which does not have the requests of its children.
+        if method in {"active", "dump_active"}:
+            return self._active(safe=bool(arguments.get("safe")))
+        if method == "query_task":
+            wanted = maybe_list(arguments["ids"])
+            return {task["id"]: ("active", task) for task in self._active(safe=False) if task["id"] in wanted}
+        try:
+            with fresh_connections():
+                return super().handle(method, arguments)
+        except SystemExit:  # such as Celery's WorkerShutdown
+            self.wants_shutdown = True
+            return ok("warm shutdown")
+
+    def reply(self, data: dict[str, object], *, ticket: str, **_: object) -> None:
+        """Keep the reply for the listener, which writes it on one of the receiver's connections."""
+        try:
+            text = text_of(reply_message(self.mailbox, ticket, data))
+        except (EncodeError, ValueError) as error:
+            refusal = {self.hostname: nok(f"the reply cannot be sent: {error}")}
+            text = text_of(reply_message(self.mailbox, ticket, refusal))
+        self._reply = Reply(ticket, text)
+
+    def _active(self, *, safe: bool) -> list[dict[str, Any]]:
+        return [self._describe(message, pid, started_at, safe=safe) for message, pid, started_at in self._running()]
+
+    def _describe(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:
+        accept = self._celery.conf.accept_content
+        try:
+            request = Request(received(message, accept), app=self._celery, hostname=self.hostname)
+        except Exception:  # noqa: BLE001 - the body is stored elsewhere, or its serializer refuses it
+            bare = received(large.without_arguments(message), accept)
+            request = Request(bare, app=self._celery, hostname=self.hostname)
+            safe = True  # the headers describe the arguments
+        started = {"worker_pid": pid, "time_start": started_at, "acknowledged": not request.task.acks_late}
+        return {**request.info(safe=safe), **started}

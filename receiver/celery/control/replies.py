@@ -1,0 +1,26 @@
+"""A reply as the message that kombu's mailbox expects."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import TYPE_CHECKING, Any
+
+from kombu import serialization
+from kombu.utils.encoding import ensure_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.celery.messages import Message
+
+
+def reply_message(mailbox: Any, ticket: str, by_node: Mapping[str, object]) -> Message:
+    """Raises kombu's EncodeError if the mailbox's serializer cannot write the reply."""
+    content_type, encoding, body = serialization.dumps(by_node, mailbox.serializer)
+    return {
+        "body": b64encode(ensure_bytes(body)).decode(),
+        "content-type": content_type,
+        "content-encoding": encoding,
+        "headers": {"ticket": ticket, "clock": mailbox.clock.forward()},
+        "properties": {"body_encoding": "base64", "delivery_tag": ticket, "delivery_info": {}},
+    }

@@ -1,0 +1,65 @@
+"""The statements for `receiver_control`. The mailbox of a command is its exchange, and that of a reply is its ticket.
+
+A writer overwrites a row that has expired, and only adds one if there is none. So the table has as many rows as there
+were messages in its busiest minute, and needs no DELETE. Writers skip locked rows, so a frozen one holds up no other.
+
+A reader remembers ids instead of a position: a row that commits late is as new as any other.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import uuid4
+
+from kombu.utils import json
+
+from receiver.inbox.access import sql
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit.mysql.statement import Parameter
+    from receiver.celery.messages import Message
+
+LIFETIME_S: Final = 60
+"""How long a message can be read. Only the database's clock decides that."""
+PAGE: Final = 16
+MESSAGE_BYTES: Final = 2**24 - 1
+"""What the column holds."""
+
+LOCK_EXPIRED: Final = sql(
+    "SELECT slot FROM receiver_control FORCE INDEX (by_expiry) WHERE expires_at < UTC_TIMESTAMP(6)"
+    " ORDER BY expires_at LIMIT 1 FOR UPDATE SKIP LOCKED"
+)
+_VALUES: Final = (
+    "queue_id = $queue_id, mailbox = $mailbox, message_id = $message_id, message = $message,"
+    f" created_at = UTC_TIMESTAMP(6), expires_at = UTC_TIMESTAMP(6) + INTERVAL {LIFETIME_S} SECOND"
+)
+OVERWRITE: Final = sql(f"UPDATE receiver_control SET {_VALUES} WHERE slot = $slot")
+ADD: Final = sql(f"INSERT INTO receiver_control SET slot = $message_id, {_VALUES}")
+READ: Final = sql(
+    "SELECT message_id, queue_id, message FROM receiver_control FORCE INDEX (by_mailbox)"
+    " WHERE mailbox = $mailbox AND expires_at > UTC_TIMESTAMP(6) AND queue_id IN ('', $queue_id)"
+    " AND created_at > UTC_TIMESTAMP(6) - INTERVAL $age_us MICROSECOND AND message_id NOT IN ($seen)"
+    f" ORDER BY expires_at LIMIT {PAGE}"
+)
+
+
+def text_of(message: Message) -> str:
+    """Return a message as it is stored, in ASCII. Raises ValueError if it does not fit."""
+    text: str = json.dumps(message)
+    if len(text) > MESSAGE_BYTES:
+        raise ValueError(f"a message of remote control can have {MESSAGE_BYTES} bytes, but this one has {len(text)}")
+    return text
+
+
+def new_row(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:
+    """Return the parameters of ADD. OVERWRITE also needs the `slot`."""
+    return {"queue_id": queue_id, "mailbox": mailbox, "message_id": uuid4().hex, "message": text}
+
+
+def unread(queue_id: str, mailbox: str, seen: Collection[str], age_s: float = LIFETIME_S) -> dict[str, Parameter]:
+    """Return the parameters of READ, for the messages that are younger than `age_s`."""
+    age_us = int(min(age_s, LIFETIME_S) * 1_000_000)
+    return {"queue_id": queue_id, "mailbox": mailbox, "age_us": age_us, "seen": list(seen) or [""]}
