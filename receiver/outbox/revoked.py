@@ -52,7 +52,8 @@ class Revoked:
         self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
         self._in_use = True
         """Whether the table had any row at the last look."""
-        self._failing = False
+        self.problem: str | None = None
+        """Why tasks wait now, for the worker's readiness."""
 
     async def start(self) -> None:
         """Learn whether the application revokes tasks at all. Safe to cancel."""
@@ -73,12 +74,12 @@ class Revoked:
             except NotCommitted as error:
                 if not self._in_use:
                     return None
-                if not self._failing:
+                if self.problem is None:
                     _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
-                self._failing = True
+                self.problem = "revocations cannot be read"
                 await asyncio.sleep(AGAIN_S)
             else:
-                self._failing = False
+                self.problem = None
                 return found
 
     async def _in_own_loop(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
