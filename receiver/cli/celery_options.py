@@ -7,6 +7,7 @@ from typing import Final
 import click
 
 from receiver.cli.lazy import LazyCommand
+from receiver.cli.options import LOG_LEVEL
 
 _NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
 _INSTEAD: Final = {
@@ -23,6 +24,26 @@ _INSTEAD: Final = {
     "-O --optimization --prefetch-multiplier --disable-prefetch": "leave it out, because no task is prefetched",
     "-S --statedb --without-gossip --without-mingle --without-heartbeat --heartbeat-interval": _NOT_NEEDED,
 }
+
+
+def _use_loglevel(ctx: click.Context, _option: click.Parameter, level: str | None) -> None:
+    """Celery's line about a success has the return value, so only Celery's own option asks for it."""
+    if level is not None:
+        import logging
+
+        ctx.default_map = {"log_level": level}
+        logging.getLogger("celery.app.trace").setLevel(level)
+
+
+loglevel_option: Final = click.option(
+    "--loglevel",
+    "-l",
+    type=LOG_LEVEL,
+    is_eager=True,
+    expose_value=False,
+    callback=_use_loglevel,
+    help="Like --log-level, but from INFO on, Celery also logs each success with its return value.",
+)
 
 
 class WorkCommand(LazyCommand):

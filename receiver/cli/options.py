@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
-log_level_named: Final = partial(
-    click.option,
+LOG_LEVEL: Final = click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False)
+log_level_option: Final = click.option(
+    "--log-level",
     default="INFO",
     show_default=True,
-    type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"], case_sensitive=False),
+    type=LOG_LEVEL,
     help="The lowest level that is logged.",
 )
-log_level_option: Final = log_level_named("--log-level")
 http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
 
 

@@ -7,9 +7,9 @@ import click
 from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.terminal.examples import examples
 from orbit.terminal.options import DRAIN, processes_options, queues_option
-from receiver.cli.celery_options import WorkCommand
+from receiver.cli.celery_options import WorkCommand, loglevel_option
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import log_level_named, log_level_option, serving_options
+from receiver.cli.options import log_level_option, serving_options
 
 
 @click.command(
@@ -108,7 +108,8 @@ def consume() -> None:
     help="How long started tasks may go on after a signal; by default 25s, and with Celery until they end.",
 )
 @serving_options
-@log_level_named("--log-level", "--loglevel", "-l")
+@log_level_option
+@loglevel_option
 def work() -> None:
     """Run an App's tasks, and store their results.
 
