@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import kombu
 from celery.utils.collections import AttributeDict
 from celery.utils.functional import maybe_list
 from celery.worker.control import Panel, nok, ok
@@ -13,7 +14,7 @@ from kombu.exceptions import EncodeError
 from kombu.utils import json
 
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import large, revoking
+from receiver.celery import revoking
 from receiver.celery.control.refused import check_offered
 from receiver.celery.control.replies import reply_message
 from receiver.celery.control.table import text_of
@@ -97,15 +98,19 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._reply = Reply(ticket, text)
 
     def _active(self, *, safe: bool) -> list[dict[str, Any]]:
-        return [self._describe(message, pid, started_at, safe=safe) for message, pid, started_at in self._running()]
+        return [
+            self._describe(message, pid, started_at, safe=safe)
+            for message, pid, started_at in self._running()
+            if message["headers"]["task"] in self._celery.tasks  # any other one is just being given back
+        ]
 
     def _describe(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:
         accept = self._celery.conf.accept_content
         try:
             request = Request(received(message, accept), app=self._celery, hostname=self.hostname)
         except Exception:  # noqa: BLE001 - the body is stored elsewhere, or its serializer refuses it
-            bare = received(large.without_arguments(message), accept)
-            request = Request(bare, app=self._celery, hostname=self.hostname)
+            bare = kombu.Message(headers=message["headers"])
+            request = Request(bare, app=self._celery, hostname=self.hostname, body=((), {}, None), decoded=True)
             safe = True  # the headers describe the arguments
         started = {"worker_pid": pid, "time_start": started_at, "acknowledged": not request.task.acks_late}
         return {**request.info(safe=safe), **started}
