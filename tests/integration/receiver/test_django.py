@@ -80,7 +80,7 @@ async def test_a_site_tests_its_tasks_without_orbit(site):
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the other environments have no Celery")
 async def test_a_site_tests_its_celery_tasks(site):
     said = await manage("test", f"{SITE}.wallets.checks", f"--settings={SITE}.with_celery", variables=site)
-    assert "Ran 6 tests" in said
+    assert "Ran 7 tests" in said
 
 
 @pytest.mark.parametrize(

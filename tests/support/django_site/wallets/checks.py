@@ -10,7 +10,7 @@ from django.test import TransactionTestCase
 from receiver.django import app
 from receiver.testing import run_tasks_sync, submitted_sync
 from tests.support.django_site.shop.models import Thing
-from tests.support.django_site.wallets.tasks import credit, hasty, patient, receipt
+from tests.support.django_site.wallets.tasks import attach, credit, hasty, patient, receipt, weigh
 
 
 async def view(name):
@@ -65,3 +65,15 @@ class Sending(TransactionTestCase):
         with self.assertRaises(AssertionError):
             run_tasks_sync(app)
         self.assertEqual((self.names(), len(submitted_sync())), (["a", "receipt for a"], before + 1))
+
+    def test_a_large_message_goes_with_its_task_on_every_way(self):
+        attachment = b"\xff" * 400_000
+        for name in ("kept", "undone"):
+            with suppress(KeyError), transaction.atomic():
+                weigh.delay(name, attachment)
+                {"kept": None}[name]
+        weigh.delay("alone", attachment)
+        attach.delay(600_000)
+        self.assertEqual(self.names(), ["alone 400000", "body 600000", "kept 400000"])
+        with connection.cursor() as cursor:
+            self.assertEqual(cursor.execute("SELECT DISTINCT sha256 FROM receiver_bodies"), 3)

@@ -32,3 +32,13 @@ def patient(self):
     receipt.delay(self.request.retries)
     if not self.request.retries:
         raise self.retry(countdown=0)
+
+
+@shared_task
+def weigh(name, attachment):
+    Thing.objects.create(name=f"{name} {len(attachment)}")
+
+
+@shared_task(exactly_once=True)
+def attach(length):
+    weigh.delay("body", "x" * length)
