@@ -11,8 +11,8 @@ from msgspec import Raw
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
-from receiver.celery import large
-from receiver.celery.messages import STORED, message_in
+from receiver.celery import large, writing
+from receiver.celery.messages import STORED, announcement, message_in
 from receiver.django.installed import is_configured
 from receiver.outbox import alone
 
@@ -27,8 +27,11 @@ def running(run: Handler) -> Handler:
     """Return a handler for references, which calls `run` with the whole payload."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
-        text = _read(message_in(bytes(payload))[STORED])
+        reference = message_in(bytes(payload))
+        text = _read(reference[STORED])
         if text is None:
+            # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
+            writing.write(announcement(reference, state="FAILED", code=large.MISSING))
             raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
         return run(Raw(text), context)
 

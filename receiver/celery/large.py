@@ -101,10 +101,10 @@ def without_arguments(reference: Mapping[str, Any]) -> Message:
     return {
         "headers": reference["headers"],
         "queue": reference["queue"],
-        # kombu does not decode a body without a content type, so `accept_content` need not have JSON.
+        # kombu does not decode a binary body without a content type, so `accept_content` need not have JSON.
         "body": [[], {}, {}],
         "content-type": None,
-        "content-encoding": None,
+        "content-encoding": "binary",
         "properties": {"body_encoding": None, "delivery_info": {}},
         "end": end,
     }

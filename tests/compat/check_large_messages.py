@@ -12,6 +12,7 @@ SEND_LARGE = "import celery_shop; celery_shop.watched.apply_async(['large'], hea
 pytestmark = pytest.mark.parametrize("release", [FIRST_WITH_CELERY], indirect=True)
 
 
+@pytest.mark.long
 def test_each_task_runs_once_and_only_todays_code_takes_a_large_one(release, mysql, tmp_path):
     with Installation(release, mysql, tmp_path) as shop:
         shop.environ |= {"RECEIVER_HANDLER": "celery_shop:app", "SHOP_BACKEND": str(tmp_path)}

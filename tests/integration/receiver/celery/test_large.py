@@ -19,6 +19,7 @@ from receiver.setup.subscribe import located
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import celery_large as jobs
+from tests.support.receiver.commands import ran
 from tests.support.receiver.library import engine_of
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
@@ -104,7 +105,8 @@ async def test_before_the_migration_only_a_large_message_is_refused(shop, receiv
 async def variables(tmp_path, node, credentials, receiver):
     """Those of a running worker with child processes."""
     made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.admin)
-    async with ReceiverProcess("work", variables=made | {"RECEIVER_HANDLER": f"{jobs.__name__}:app"}) as process:
+    made["RECEIVER_HANDLER"] = f"{jobs.__name__}:app"
+    async with ReceiverProcess("work", variables=made) as process:
         await process.logged(message("working"))
         yield made
 
@@ -137,8 +139,41 @@ async def test_a_crash_is_announced_on_both_sides_of_the_limit_of_a_payload(shop
 
 
 @pytest.mark.long
+async def test_a_manual_retry_runs_and_a_restore_that_loses_a_message_is_announced(shop, receiver, variables):
+    await to_thread(jobs.measure.apply_async, (TEXT,), countdown=3600)
+    await to_thread(jobs.measure.apply_async, (TEXT,), countdown=3600)
+    query = "SELECT task_id FROM receiver_outbox WHERE state = 'submitted'"
+    kept, lost = (row["task_id"] for row in await eventually(lambda: shop.sql(query), lambda rows: len(rows) == 2))
+    async with OrbitClient.from_environment(variables) as client:
+        await client.cancel_task(kept)
+        await client.cancel_task(lost)
+        await ends(shop, 4)
+        await client.retry_task("kept", kept)
+        assert await eventually(lambda: lengths(shop)) == [len(TEXT)]
+
+        await receiver.sql("DELETE FROM receiver_bodies")
+        await receiver.sql("DELETE FROM receiver_outbox")
+        await client.retry_task("lost", lost)
+    found = await ends(shop, 7)
+    assert (found.count(("celery.large", "FAILED")), found.count(("celery.announce-large", "SUCCEEDED"))) == (1, 3)
+
+
+@pytest.mark.long
+async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, variables):
+    await to_thread(jobs.export.delay, MIB)
+    await ends(shop, 3)
+    query = "SELECT state, task_id FROM receiver_outbox WHERE handler <> 'large.export' ORDER BY task_id"
+    sent = await eventually(lambda: shop.sql(query), lambda rows: all(row["task_id"] for row in rows))
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_bodies", "notes"):
+        await receiver.sql(f"DELETE FROM {table}")
+    replay = await ran.one("replay", "--all", variables=variables)
+    assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [MIB + 1])
+    assert not await shop.sql("SELECT 1 FROM receiver_state WHERE name = 'changed_tasks'")
+
+
+@pytest.mark.long
 async def test_retention_keeps_a_message_until_no_manual_retry_needs_it(shop, variables):
-    settings = await located(load_consume(variables))
+    settings = await located(load_consume(variables | {"RECEIVER_HANDLER": ""}))
     async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
         remover = Remover(client, lanes, settings, Fence(settings).check)
 

@@ -55,6 +55,9 @@ class Load:
         forgetful = self._forgetful
         forgetful.once.delay(ARGUMENT, self.sent)
         self.sent += 1
+        if self.sent == 1:  # into receiver_bodies
+            forgetful.echo.delay(ARGUMENT * 30_000)
+            forgetful.fail.delay(ARGUMENT * 30_000)
         for task in (forgetful.echo, forgetful.fail, forgetful.again, forgetful.give_up):
             task.delay(ARGUMENT)
 
