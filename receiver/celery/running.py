@@ -29,7 +29,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import failures, steps
+from receiver.celery import failures, large, steps
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.writing import holding_successors, write
 from receiver.inbox.attempts import Retrying
@@ -45,7 +45,13 @@ IGNORED: Final = "CELERY_IGNORED"
 REQUEUED: Final = "CELERY_REQUEUED"
 NON_FINAL_CODES: Final = frozenset({RETRIED, IGNORED, REQUEUED})
 """The codes of tasks that have neither succeeded nor failed."""
-CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {TASK_RAISED, "EXPIRED", "TIME_LIMIT_EXCEEDED", "INVALID_PAYLOAD"}
+CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
+    TASK_RAISED,
+    "EXPIRED",
+    "TIME_LIMIT_EXCEEDED",
+    "INVALID_PAYLOAD",
+    large.MISSING,
+}
 """The codes of the ends that Celery has seen. All others need an announcement."""
 
 _REQUEUES: Final = "requeues"

@@ -74,7 +74,7 @@ async def test_the_sites_own_tests_pass(site):
 
 
 async def test_a_site_tests_its_tasks_without_orbit(site):
-    assert "Ran 5 tests" in await manage("test", f"{SITE}.jobs.checks", f"--settings={SITE}.with_app", variables=site)
+    assert "Ran 6 tests" in await manage("test", f"{SITE}.jobs.checks", f"--settings={SITE}.with_app", variables=site)
 
 
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the other environments have no Celery")

@@ -41,6 +41,15 @@ class Flow(TransactionTestCase):
         self.assertEqual([(one.state, one.result) for one in map(count.result, keys)], [("SUCCEEDED", 0)] * 2)
         self.assertIsNone(broken.result(keys[0]))
 
+    def test_a_cancellation_commits_with_its_block(self):
+        for key in ("kept", "dropped"):
+            with transaction.atomic():
+                count.submit(key=key)
+            with transaction.atomic():
+                count.cancel(key)
+                transaction.set_rollback(key == "kept")
+        self.assertEqual([one.state for one in run_tasks_sync(app)], ["SUCCEEDED", "CANCELLED"])
+
     async def test_async_code_reads_a_result(self):
         await sync_to_async(submit)(broken, "broken")
         await run_tasks(app, raise_errors=False)

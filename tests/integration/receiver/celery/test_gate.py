@@ -1,0 +1,138 @@
+"""Revocations, rate limits and rejections. test_compared.py has what they mean to Celery."""
+
+import importlib
+import json
+import sys
+from asyncio import to_thread
+
+import pytest
+from celery import chain
+
+from receiver.celery import app_of, joining
+from receiver.testing import apply, run_tasks
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.library import engine_of
+from tests.support.receiver.process import ReceiverProcess, receiver_variables
+
+MODULE = "tests.support.receiver.celery_gated"
+
+
+@pytest.fixture
+def jobs(tmp_path, shop, monkeypatch):
+    monkeypatch.setenv("CELERY_GATED", str(tmp_path))
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
+    module = importlib.import_module(MODULE)
+    yield module
+    module.signals.task_revoked.disconnect(module.revoked)
+    module.app.conf.broker_transport = None  # so that no later message is taken for this app's
+    del sys.modules[MODULE]
+
+
+@pytest.fixture
+def work(tmp_path, node, credentials, receiver):
+    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+    variables["CELERY_GATED"] = str(tmp_path)
+    return lambda slots: ReceiverProcess("work", f"{MODULE}:app", "-c", str(slots), variables=variables)
+
+
+async def written(jobs, word, count):
+    return await eventually(lambda: to_thread(jobs.lines, word), lambda found: len(found) >= count, within_s=60)
+
+
+async def test_a_revocation_commits_with_its_caller(jobs, shop):
+    def send():
+        kept, dropped = jobs.remind.delay("kept"), jobs.remind.delay("dropped")
+        with engine_of(shop.run_dsn).connect() as connection, joining(connection):
+            kept.revoke()
+            connection.rollback()
+            dropped.revoke()
+            connection.commit()
+        return kept, dropped
+
+    results = await to_thread(send)
+    await run_tasks(jobs.app, dsn=shop.dsn)
+    assert [one.state for one in results] == ["SUCCESS", "REVOKED"]
+    assert (jobs.lines("ran"), jobs.lines("revoked")) == (["kept"], ["dropped False"])
+
+
+async def test_an_old_revocation_holds_for_a_later_step_but_not_for_an_id_that_is_used_again(jobs, shop):
+    used_again = "北" * 300
+    last = await to_thread(chain(jobs.remind.si("first"), jobs.remind.si("last")))
+    await to_thread(jobs.app.control.revoke, [last.id, used_again])
+    await to_thread(jobs.remind.apply_async, ("at once",), task_id=used_again, ignore_result=True)
+    await shop.sql("UPDATE receiver_outbox SET created_at = created_at - INTERVAL 1 DAY")
+    await shop.sql("UPDATE receiver_revocations SET revoked_at = revoked_at - INTERVAL 1 DAY")
+    await to_thread(jobs.remind.apply_async, ("a day later",), task_id=used_again, ignore_result=True)
+    await run_tasks(jobs.app, dsn=shop.dsn)
+    assert jobs.lines("ran") == ["first", "a day later"]
+
+
+async def test_a_stamp_revokes_the_tasks_that_have_it(jobs, shop):
+    for customer in (7, 8):
+        signature = jobs.remind.si(customer)
+        signature.stamp(customer=customer)
+        await to_thread(signature.delay)
+    await to_thread(jobs.app.control.revoke_by_stamped_headers, {"customer": [6, 7]})
+    await run_tasks(jobs.app, dsn=shop.dsn)
+    assert jobs.lines("ran") == ["8"]
+
+
+async def test_a_replay_brings_back_the_rows_of_a_body_whose_revocation_came_too_late(jobs, shop):
+    late, in_time = [await to_thread(jobs.credit.delay, name) for name in ("late", "in time")]
+    await to_thread(in_time.revoke)
+    events = await run_tasks(jobs.app, dsn=shop.dsn)
+    await to_thread(late.revoke)
+    await run_tasks(jobs.app, dsn=shop.dsn)
+    await shop.sql("DELETE FROM notes")
+    for event in events:
+        await apply(app_of(jobs.app), event, dsn=shop.dsn, name="restored")
+    assert (await shop.notes(), late.state) == ([("", "late")], "SUCCESS")
+
+
+async def test_an_unknown_signal_is_refused(jobs, shop):
+    with pytest.raises(ValueError, match="SIGNOPE"):
+        await to_thread(jobs.app.control.revoke, "id", terminate=True, signal="SIGNOPE")
+    assert not await shop.sql("SELECT 1 FROM receiver_revocations")
+
+
+async def test_terminate_stops_a_running_task_without_a_review_or_another_attempt(jobs, shop, work):
+    results = {name: await to_thread(jobs.endless.delay, name) for name in ("TERM", "KILL", "USR1")}
+    async with work(3):
+        await written(jobs, "ran", 3)
+        for name, result in results.items():
+            await to_thread(result.revoke, terminate=True, signal=name)
+        assert sorted(await written(jobs, "revoked", 2)) == ["KILL True", "TERM True"]
+        ends = "SELECT v.state FROM receiver_task_views v JOIN receiver_outbox USING (task_id) WHERE handler = %s"
+        rows = await eventually(lambda: shop.sql(ends, jobs.endless.name), lambda found: len(found) == 3)
+    assert sorted(row["state"] for row in rows) == ["CANCELLED", "CANCELLED", "SUCCEEDED"]
+    assert [one.state for one in results.values()] == ["REVOKED", "REVOKED", "SUCCESS"]
+    assert (sorted(jobs.lines("cleaned")), len(jobs.lines("ran"))) == (["TERM", "USR1"], 3)
+
+
+@pytest.mark.long
+async def test_a_rate_limit_spreads_its_tasks_and_leaves_the_only_slot_to_others(jobs, work):
+    for _ in range(20):
+        await to_thread(jobs.limited.delay)
+    async with work(1):
+        await written(jobs, "ran", 1)
+        await to_thread(jobs.remind.delay, "other")
+        times = [float(one) for one in await written(jobs, "at", 20)]
+    assert times[-1] - times[1] > 17 / 5
+    assert "other" in jobs.lines("ran")[:-1]
+
+
+async def test_a_rejected_task_goes_on_beyond_its_attempts(jobs, shop):
+    result = await to_thread(jobs.rejecting.delay, 12)
+    while await run_tasks(jobs.app, dsn=shop.dsn):
+        pass
+    assert (result.result, jobs.lines("redelivered")) == ("at last", ["False"] + ["True"] * 12)
+
+
+async def test_a_message_that_celery_drops_is_a_failure_with_a_bounded_traceback(jobs, shop):
+    dropped = await to_thread(jobs.dropping.delay)
+    refused = await to_thread(jobs.remind.apply_async, ("pickled",), serializer="pickle")
+    event, _ = await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    assert (dropped.state, refused.state) == ("FAILURE", "FAILURE")
+    details = json.loads(event.result)
+    assert ("bad" in details["message"], "in dropping" in details["traceback"]) == (True, True)
+    assert len(event.result) < 6000
