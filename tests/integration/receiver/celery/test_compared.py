@@ -34,6 +34,7 @@ SECOND_DELIVERY = [
     "task_postrun SUCCESS",
 ]
 DISCARDED = ["task_revoked terminated=False expired=False"]
+REJECTED = ["task_prerun [True] {}", "task_postrun REJECTED"]
 LOST = "task_failure WorkerLostError"
 TIMED_OUT = "task_failure TimeLimitExceeded"
 HOOKS_OF_TIMEOUT = ["on_failure TimeLimitExceeded", "after_return FAILURE"]
@@ -82,6 +83,13 @@ DIFFERENCES = {
     },
     "message_count": {"passive": (3, "raises NotOffered"), "declaring": (3, "raises NotOffered")},
     "option_for_beat": {"exit code": (None, 2), "says what to use": (False, True)},
+    # No end leaves a task at PENDING.
+    "refused_content_and_limits_in_the_settings": {"state of add(1, 1)": ("PENDING", "FAILURE")},
+    "reject_and_requeue_without_acks_late": {
+        "state": ("PENDING", "FAILURE"),
+        "rejects_when_acknowledged(True,)": (REJECTED, [*REJECTED, "task_failure Reject"]),
+        "state of rejects_when_acknowledged(True,)": ("PENDING", "FAILURE"),
+    },
     # Logs.
     "options_of_celery_worker": {"warns of the unknown queue": (False, True)},
     "logs_are_whole": {"raw control code": (True, False), "bounded": (False, True)},
@@ -144,7 +152,8 @@ WITH_THE_OPTION = {
     # What is refused.
     "retry_with_new_arguments": {"got": "raises MaxRetriesExceededError", "rows": ["2 first"]},
     "huge_argument": {"got": "raises InvalidRequest"},
-    "huge_result": {"broke": Saying("string indices")},  # its outcome is the text of an exception
+    # A body is not acknowledged before it has committed.
+    "reject_and_requeue_without_acks_late": {"state": "SUCCESS"},
     # If the body has shared its transaction, it is tried alone, and this task only rejects once.
     "reject": {"got": ANY},
 }

@@ -97,7 +97,7 @@ def revoke_by_stamped_headers():
 def revoke_a_finished_task():
     finished = [ready(tasks.add.delay(1, 1)), ready(tasks.fail.delay())]
     for result in finished:
-        result.revoke(terminate=True)
+        result.revoke()
     wait_for_broadcasts("main")
     return {"states": [app.AsyncResult(result.id).state for result in finished]}
 
