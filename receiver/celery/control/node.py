@@ -66,7 +66,7 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         """Execute a stored command if it is for this worker. This blocks, and raises if the text cannot be read."""
         message = received(json.loads(text), self.mailbox.accept)
         self._reply = None
-        self.mailbox.clock.forward()
+        self._celery.clock.forward()
         self.handle_message(message.payload, message)
         return self._reply
 

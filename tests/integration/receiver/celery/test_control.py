@@ -9,6 +9,8 @@ from contextlib import asynccontextmanager
 import pytest
 from kombu import Queue
 
+from receiver import outbox
+from receiver.testing import submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import celery_controlled as jobs
 from tests.support.receiver.celery_controlled import app, ask
@@ -225,3 +227,18 @@ async def test_a_running_task_with_a_large_message_is_described_by_its_headers(v
     async with working(variables):
         (active,) = await eventually(lambda: call("active"))
     assert (active["name"], active["args"]) == ("controlled.hold", "(a file)")
+
+
+@pytest.mark.long
+async def test_a_worker_does_not_answer_while_it_is_stalled(variables, shop, tmp_path):
+    release = tmp_path / "release"
+    await to_thread(jobs.hold.delay, str(release))
+    (sent,) = await submitted(dsn=shop.dsn)
+    await shop.sql("DELETE FROM receiver_outbox")
+    # A thread cannot be killed, so it keeps the only slot beyond this limit.
+    options = {"payload_version": sent.task.payload_version, "attempt_timeout_s": 1}
+    async with working(variables, worker_pool="threads"):
+        await shop.commit(outbox.task(sent.task.handler, sent.task.payload, key="overdue", **options))
+        await eventually(lambda: to_thread(app.control.ping, ["w@one"], timeout=3), lambda replies: not replies)
+        release.touch()
+        assert await to_thread(ask().ping) == PONG
