@@ -18,6 +18,9 @@ from tests.support.celery_compared.notes import FOLDER
 from tests.support.celery_compared.observe import left_by, without_ids
 from tests.support.celery_compared.workers import APP, WITH_DJANGO, worker
 
+# Any worker's child can get the task that announces a revocation, and that would change the count.
+BEFORE_THE_OTHERS = {"max_tasks_per_child"}
+
 
 def play(name):
     sending.scenario = name
@@ -50,7 +53,9 @@ def main():
     names = [name for name in SCENARIOS if name in chosen]
     with ThreadPoolExecutor(16) as threads, ExitStack() as workers:
         list(threads.map(lambda one: workers.enter_context(worker(*one)), queues.items()))
-        seen = dict(zip(names, threads.map(play, names), strict=True))
+        seen = {name: play(name) for name in names if name in BEFORE_THE_OTHERS}
+        others = [name for name in names if name not in seen]
+        seen |= zip(others, threads.map(play, others), strict=True)
     # The workers have ended, so no signal and no row is still on its way.
     observed = {name: json.loads(without_ids(json.dumps(seen[name] | left_by(name)), name)) for name in names}
     if option.IS_ON:  # the steps of a body differ by design, and an interrupted one has them several times

@@ -80,7 +80,7 @@ WITH_REDIS = {
     # Revoking
     "revoke_outlasts_a_restart": {"rows": ["1 + 1"]},
     "revoke_a_reminder": {"revoke": None, "got": REVOKED, "rows": []},
-    "revoke_shows_before_the_task_is_due": {"at once": "REVOKED"},
+    "revoke_shows_before_the_task_is_due": {"state": "REVOKED"},
     "revoke_between_retries": {"got": REVOKED, "rows": ["run 0"]},
     "revoke_a_later_step_of_a_chain": {"first": 1, "second": REVOKED, "rows": ["ended"]},
     "revoke_a_group": {"got": [REVOKED] * 3, "rows": []},
@@ -329,7 +329,7 @@ WITH_REDIS = {
     "django_chord_with_a_database_backend": {"got": [0, 1, 2], "rows": ["0", "1", "2", "[0, 1, 2]"]},
     "django_revoke_and_commit": {"got": REVOKED, "rows": []},
     "django_revoke_and_rollback": {"got": REVOKED, "rows": []},
-    "django_revoke_shows_after_the_commit": {"at once": "REVOKED"},
+    "django_revoke_shows_after_the_commit": {"state": "REVOKED"},
     "django_inspect_ping_as_a_probe": {"exit code": 0},
     "django_inspect_inside_atomic": {"ping": [{"main@compared": {"ok": "pong"}}]},
     "django_huge_argument_inside_atomic": {"got": 600_000},

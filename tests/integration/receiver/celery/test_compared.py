@@ -35,6 +35,11 @@ SECOND_DELIVERY = [
 ]
 DISCARDED = ["task_revoked terminated=False expired=False"]
 REJECTED = ["task_prerun [True] {}", "task_postrun REJECTED"]
+TERMINATED = "task_revoked terminated=True expired=False"
+HANDLES_THE_SIGNAL = (
+    ["task_prerun [] {}", "began", TERMINATED, "task_success None", "task_postrun SUCCESS"],
+    ["task_prerun [] {}", "began", "task_success None", "task_postrun SUCCESS"],
+)
 LOST = "task_failure WorkerLostError"
 TIMED_OUT = "task_failure TimeLimitExceeded"
 HOOKS_OF_TIMEOUT = ["on_failure TimeLimitExceeded", "after_return FAILURE"]
@@ -69,6 +74,9 @@ DIFFERENCES = {
         "state of add(1, 1)": ("SUCCESS", "REVOKED"),
         "rows": (["1 + 1"], []),
     },
+    # Celery announces a revocation when it sends the signal, although the task then succeeds.
+    "revoke_with_a_signal_that_the_task_handles": {"cleans_up()": HANDLES_THE_SIGNAL},
+    "revoke_with_the_signal_of_the_soft_limit": {"cleans_up()": HANDLES_THE_SIGNAL},
     # What the outbox refuses.
     "huge_message_above_16_mib": {
         "whole": (True, "raises InvalidRequest"),

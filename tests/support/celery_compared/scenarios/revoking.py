@@ -46,8 +46,7 @@ def revoke_shows_before_the_task_is_due():
     result = tasks.add.apply_async((1, 1), countdown=1800)
     wait_for_prefetch(result)
     result.revoke()
-    wait_for_broadcasts("main")
-    return {"at once": result.state}
+    return {"state": ready(result).state}
 
 
 @scenario

@@ -136,8 +136,7 @@ def django_revoke_shows_after_the_commit():
         result = tasks.store.apply_async(["reminder"], countdown=1800)
         wait_for_prefetch(result)
         result.revoke()
-    wait_for_broadcasts("main")
-    return {"at once": result.state}
+    return {"state": ready(result).state}
 
 
 @scenario
