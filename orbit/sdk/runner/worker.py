@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 REPORT_RESERVE_S: Final = 2.0
 """Time at the end of a drain for reports, at most a fifth of it. Before that, running handlers are told to stop."""
 
+EMPTY_DRAIN_S: Final = 25.0
+"""The longest drain of a worker that has no attempt."""
+
 DRAIN_AFTER_FAILURE_S: Final = 5.0
 """How long running handlers may continue after the platform has permanently refused this worker."""
 
@@ -170,12 +173,16 @@ class Worker:
             self._drain_until = begun + DRAIN_AFTER_FAILURE_S
         attempts.drain()
 
-        def handlers_until() -> float:
+        def drain_until() -> float:
+            """A long drain is for long tasks. A worker without any does not wait so long for an Orbit that is away."""
             assert self._drain_until is not None
-            reserve_s = min(REPORT_RESERVE_S, (self._drain_until - begun) / 5)
+            return min(self._drain_until, begun + EMPTY_DRAIN_S) if attempts.over else self._drain_until
+
+        def handlers_until() -> float:
+            reserve_s = min(REPORT_RESERVE_S, (drain_until() - begun) / 5)
             if self._server is not None:  # the report about a child waits until it is gone
                 reserve_s += FORCE[StopReason.SHUTDOWN].kill_s
-            return self._drain_until - reserve_s
+            return drain_until() - reserve_s
 
         # Until the platform has confirmed the drain, there may be more assignments.
         await attempts.changes.until(lambda: talking.done() or (attempts.over and link.drained), handlers_until)
@@ -183,6 +190,4 @@ class Worker:
             attempts.start_no_more()
             await attempts.changes.until(lambda: attempts.over, handlers_until)
         attempts.stop()
-        await attempts.changes.until(
-            lambda: talking.done() or (attempts.settled and link.drained), lambda: self._drain_until
-        )
+        await attempts.changes.until(lambda: talking.done() or (attempts.settled and link.drained), drain_until)

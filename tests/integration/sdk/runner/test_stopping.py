@@ -270,3 +270,16 @@ async def test_a_runner_that_has_ended_leaves_no_thread_behind() -> None:
             "orbit-runner-lag",
         }
     await until(lambda: set(threading.enumerate()) <= others)
+
+
+async def test_a_worker_without_tasks_does_not_spend_a_long_drain_waiting_for_its_platform(monkeypatch) -> None:
+    runner = Gated().runner
+    async with at_work(runner) as platform:
+        await platform.until(lambda: platform.saw("worker.capacity") != [])
+        platform.down = True
+        platform.cut()
+        stopping = asyncio.create_task(runner.stop(3600.0))
+        await let_pass(monkeypatch, 1)
+        assert not stopping.done()
+        await let_pass(monkeypatch, 30)
+        await asyncio.wait_for(stopping, WAIT_S)
