@@ -177,7 +177,7 @@ def redis(tmp_path_factory):
 def chosen(request):
     """The scenarios of the selected tests, or None if one of these is about all."""
     tests = [item for item in request.session.items if item.path == request.path]
-    if all(hasattr(test, "callspec") for test in tests):
+    if all("name" in test.fixturenames for test in tests):
         return {test.callspec.params["name"] for test in tests}
     return None
 
