@@ -94,7 +94,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""
-        return super().encode_body(body, "utf-8" if isinstance(body, str) else "base64")
+        if isinstance(body, str):
+            return body, "utf-8"  # kombu 5.3 has no codec of this name
+        return super().encode_body(body, "base64")
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Declared:
         """Accept any queue. A passive declaration is only made for its counts, so it raises NotOffered at once."""
