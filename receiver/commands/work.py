@@ -176,7 +176,7 @@ async def _work(
         began = True
         gate_of(app).revoked = revoked = Revoked(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
-        monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or None)
+        monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.stalled = stalled = lambda: app.health.stalled
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
         async with AsyncExitStack() as stack:
