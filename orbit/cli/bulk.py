@@ -17,6 +17,7 @@ import msgspec
 from orbit.cli.pages import PAGE, every
 from orbit.cli.run import Failed, say
 from orbit.cli.selection import Kind, Selection
+from orbit.cli.task_ids import task_to_change
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, Task, TaskState, TaskSummary
@@ -83,13 +84,12 @@ async def plan_named(client: OrbitClient, change: Change, task_ids: Iterable[str
     """Look at each of these tasks. Raises Failed if one does not exist. Safe to cancel."""
     plan = Plan()
 
-    async def look(task_id: str) -> None:
+    async def look(typed: str) -> None:
         try:
-            task = await client.get_task(task_id)
-        except HTTPError as error:
-            if error.code == ErrorCode.NOT_FOUND:
-                raise Failed(f"there is no task {task_id}; nothing was changed") from None
-            raise
+            task_id = await task_to_change(client, typed)
+        except Failed as error:
+            raise Failed(f"nothing was changed, because {error}") from None
+        task = await client.get_task(task_id)
         if task.state not in change.states:
             plan.add(task, f"in the state {task.state.value}")
         else:

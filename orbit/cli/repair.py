@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import IO, Any, Final
@@ -15,13 +15,15 @@ from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
 from orbit.cli.misses import misses
 from orbit.cli.pages import every
-from orbit.cli.run import F, key_option, operation_key, print_answer, run, say
+from orbit.cli.run import F, key_option, operation_key, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
+from orbit.cli.task_ids import task_to_change
 from orbit.cli.watch import TASK_FIRST
+from orbit.protocol.celery import is_continued
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import OrbitClient, Resolution, ResolveTask, Task, TaskState, TaskSummary, new_operation_key
 from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
+from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.printer import Printer, json_option
 
 # In the order of a task's life, so that a task that moves on while the lists are read is still found.
@@ -39,7 +41,7 @@ def _target_options(states: Sequence[TaskState], default: str) -> Callable[[F], 
     """Add the arguments and options for the members of a _Targets to a command."""
     choices = click.Choice([state.value for state in states], case_sensitive=False)
     options: tuple[Callable[[F], F], ...] = (
-        click.argument("task_ids", metavar="[TASK_ID]...", nargs=-1, type=IdArgument()),
+        click.argument("task_ids", metavar="[TASK_ID]...", nargs=-1, type=TaskIdArgument()),
         click.option("--all", "everything", is_flag=True, help="All tasks that the next five options select."),
         click.option(
             "--state",
@@ -121,6 +123,18 @@ class _Targets:
         run(work)
 
 
+def _change_one(
+    typed: str, call: Callable[[OrbitClient, str], Awaitable[Task]], *, as_json: bool, key: str | None = None
+) -> None:
+    """Change the task with Orbit's or Celery's id, and print the answer. Ends the process like `run`."""
+
+    async def work(client: OrbitClient) -> None:
+        Printer(as_json, TASK_FIRST)(await call(client, await task_to_change(client, typed)))
+
+    # After a retry whose answer was lost, Celery's id names the new task, so the same key has other content.
+    run(work, key=key, if_taken="that operation was carried out; for a new operation, use another --key")
+
+
 def _other_states(change: Change, usual: Sequence[TaskState]) -> str:
     """Return the hint for a command that has not found what it was asked for in its usual states."""
     searched = f"only tasks in the state {' or '.join(state.value for state in usual)} were searched"
@@ -140,7 +154,7 @@ def cancel(*, as_json: bool, **options: Any) -> None:
     """
     targets = _Targets(**options)
     if task_id := targets.single:
-        print_answer(Printer(as_json, TASK_FIRST), lambda client: client.cancel_task(task_id))
+        _change_one(task_id, lambda client, found: client.cancel_task(found), as_json=as_json)
         return
 
     async def call(client: OrbitClient, task_id: str) -> str:
@@ -213,8 +227,9 @@ def resolve(
     )
     if task_id := targets.single:
         name = operation_key(key)
-        out = Printer(as_json, TASK_FIRST)
-        print_answer(out, lambda client: client.resolve_task(name, task_id, resolution), key=name)
+        _change_one(
+            task_id, lambda client, found: client.resolve_task(name, found, resolution), as_json=as_json, key=name
+        )
         return
     # A task can be resolved only once, so the keys only have to recognise the repeated calls of this command.
     prefix = new_operation_key()
@@ -257,14 +272,14 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
     if task_id := targets.single:
         name = operation_key(key)
 
-        async def ask(client: OrbitClient) -> Task:
-            return (await client.retry_task(name, task_id)).task
+        async def ask(client: OrbitClient, found: str) -> Task:
+            return (await client.retry_task(name, found)).task
 
-        print_answer(Printer(as_json, TASK_FIRST), ask, key=name)
+        _change_one(task_id, ask, as_json=as_json, key=name)
         return
 
     def skip(task: TaskSummary) -> str | None:
-        if was_retried(task):
+        if was_retried(task) or is_continued(task.state, task.error_code):
             return _RETRIED
         return "retries that did not succeed; to retry them, add --again" if task.retry_of and not again else None
 

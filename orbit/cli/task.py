@@ -17,8 +17,10 @@ from orbit.cli.run import (
 )
 from orbit.cli.selection import RETRIABLE
 from orbit.cli.submit import submit
+from orbit.cli.task_ids import task_named
 from orbit.cli.task_list import list_tasks
 from orbit.cli.watch import EVENT_FIRST, TASK_FIRST, show_result_option, watch
+from orbit.protocol import celery
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import (
@@ -26,8 +28,10 @@ from orbit.sdk import (
     OrbitClient,
     Task,
 )
+from orbit.sdk.task_ids import history_of
+from orbit.terminal.celery import print_with_history, run_of
 from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
+from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.lines import Members, members, shown, word
 from orbit.terminal.printer import Printer, json_option
 
@@ -39,7 +43,10 @@ _ATTEMPT_COLUMNS: Final = ("record", "epoch", "state", "outcome", "cause")
 
 @click.group()
 def task() -> None:
-    """Submit, show, watch, list, cancel, resolve and retry tasks."""
+    """Submit, show, watch, list, cancel, resolve and retry tasks.
+
+    A TASK_ID can also be Celery's id. It then means the newest task with this id, because each retry is a new task.
+    """
 
 
 for _command in (submit, watch, list_tasks, cancel, resolve, retry):
@@ -47,7 +54,7 @@ for _command in (submit, watch, list_tasks, cancel, resolve, retry):
 
 
 @task.command()
-@click.argument("task_id", type=IdArgument(), required=False)
+@click.argument("task_id", type=TaskIdArgument(), required=False)
 @click.option(
     "--key",
     multiple=True,
@@ -58,13 +65,16 @@ for _command in (submit, watch, list_tasks, cancel, resolve, retry):
 @show_result_option
 @click.option("--show-payload", is_flag=True, help="Print the payload too.")
 def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bool, show_payload: bool) -> None:
-    """Show the current state of a task."""
+    """Show the current state of a task.
+
+    For a task of Celery, this adds its call, its retries and its last exception. TASK_ID can be Celery's id.
+    """
     documents = {name for name, wanted in (("result", show_result), ("payload", show_payload)) if wanted}
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
 
     async def work(client: OrbitClient) -> None:
-        found = task_id
+        found, runs = (None, None) if task_id is None else await task_named(client, task_id)
         if key is not None:
             async for page in every(lambda place: client.find_tasks(key, after=place)):
                 found = page.tasks[-1].task_id if page.tasks else found
@@ -72,13 +82,18 @@ def show(task_id: str | None, *, key: str | None, as_json: bool, show_result: bo
             raise Failed(f"there is no task with the key {key}")
         current = await client.get_task(found)
         given = shown(members(current), first=TASK_FIRST, documents=documents)
-        Printer(as_json).members(given | await _cause(client, current))
+        given |= await _ending(client, current)
+        if "uncommitted" in given:
+            say(f"the body of this exactly_once task has not committed; see: receiver show task {found}")
+        if runs is None and current.payload_version == celery.PAYLOAD_VERSION and current.labels.get(celery.ID_LABEL):
+            runs = await history_of(client, current.labels[celery.ID_LABEL])
+        print_with_history(Printer(as_json), given, runs)
 
     run(work)
 
 
 @task.command(epilog=examples("orbit task history TASK_ID --show-result"))
-@click.argument("task_id", type=IdArgument())
+@click.argument("task_id", type=TaskIdArgument())
 @show_result_option
 @click.option("--show-evidence", is_flag=True, help="Print the evidence of manual changes too.")
 @json_option
@@ -87,11 +102,25 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
 
     The first member of each line is `record`: attempt, evidence (a report that came too late), event, or audit (a
     manual change; needs the permission tasks:manage). The last attempt has the task's `cause` if it has led to it.
+
+    For Celery's id, this shows each task with that id, oldest first, after a line with the record `task`.
     """
     results = {"result"} if show_result else set()
     out = Printer(as_json)
 
     async def work(client: OrbitClient) -> None:
+        found, runs = await task_named(client, task_id)
+        if runs is None:
+            await print_task(client, found)
+            return
+        if runs.has_earlier:
+            say(f"only the newest {len(runs.tasks)} tasks with this id are shown")
+        for one in runs.tasks:
+            with out.table():
+                out.members({"record": word("task")} | run_of(one))
+            await print_task(client, one.task_id)
+
+    async def print_task(client: OrbitClient, task_id: str) -> None:
         await _attempts(client, task_id, Printer(as_json, columns=_ATTEMPT_COLUMNS), results)
         await _events(client, task_id, out, results)
         try:
@@ -104,9 +133,11 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
     run(work)
 
 
-async def _cause(client: OrbitClient, current: Task) -> Members:
-    """Return the member `cause` of a task, or no member. A node only tells the cause in a list. Safe to cancel."""
-    if current.state not in RETRIABLE or current.error_code is UNSET:
+async def _ending(client: OrbitClient, current: Task) -> Members:
+    """Return a task's `cause` or `uncommitted`, if it has one. A node only tells them in a list. Safe to cancel."""
+    has_cause = current.state in RETRIABLE and current.error_code is not UNSET
+    has_body = current.result is not UNSET and bytes(current.result).startswith(celery.HANDED_BACK.encode())
+    if not (has_cause or has_body):
         return {}
     since = parse_time(current.updated_at, "updated_at")
     try:
@@ -115,7 +146,7 @@ async def _cause(client: OrbitClient, current: Task) -> Members:
                 if listed.updated_at != current.updated_at:  # the list is in this order, so the task has changed
                     return {}
                 if listed.task_id == current.task_id:
-                    return {"cause": word(listed.cause)} if listed.cause else {}
+                    return {name: value for name, value in members(listed).items() if name in {"cause", "uncommitted"}}
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node refuses `since`, and knows no causes
             raise
@@ -131,7 +162,7 @@ async def _attempts(client: OrbitClient, task_id: str, out: Printer, documents: 
                     current = await client.get_task(task_id)
                     # The task's cause can also come from a later attempt, or from a person's decision.
                     if (current.attempt_count, current.error_code) == (int(attempt.epoch), attempt.error_code):
-                        given |= await _cause(client, current)
+                        given |= await _ending(client, current)
                 out.members(_record("attempt", given, _ATTEMPT_FIRST, documents))
                 for late in attempt.evidence:
                     named = {"attempt_id": word(attempt.attempt_id)} | members(late)

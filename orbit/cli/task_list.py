@@ -27,7 +27,7 @@ from orbit.terminal.printer import Printer, json_option
 from orbit.terminal.shell import option
 
 _COUNTED: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED)
-_COLUMNS: Final = ("cause", "retried", "handler", "state", "key")
+_COLUMNS: Final = ("uncommitted", "cause", "retried", "handler", "state", "key")
 
 
 @click.command(

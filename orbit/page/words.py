@@ -6,6 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.protocol.celery import has_message, status_of
 from orbit.runtime.advice import as_typed
 
 if TYPE_CHECKING:
@@ -82,11 +83,14 @@ def escape_layout(value: object) -> object:
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "as_typed": as_typed,
+    "has_message": has_message,
     "moment": moment,
     "number": number,
     "short": short,
     "size": size,
     "span": span,
     "state": state,
+    "status": status_of,
+    "time": datetime.fromisoformat,
 }
 """All of them for templates, by their names."""

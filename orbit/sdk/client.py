@@ -14,7 +14,9 @@ from msgspec import UNSET, UnsetType
 from orbit import tracing
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.causes import TaskCauses
+from orbit.protocol.http.celery import CeleryHistory
 from orbit.protocol.http.changes import BindSubscription, SetWindow
+from orbit.protocol.http.due import DueTasks
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permissions
@@ -254,6 +256,14 @@ class OrbitClient(ScheduleMethods):
         """Return one page of the task with this operation key and its manual retries, oldest first. Safe to repeat."""
         query = query_of(key=check_operation_key(key), state=state, after=after, limit=limit)
         return await self._tasks.page(query)
+
+    async def get_celery_history(self, celery_id: str) -> CeleryHistory:
+        """Return the tasks with one id of Celery, with their call and their last exception. Safe to repeat."""
+        return await self._http.call("GET", "/v1/celery-history", CeleryHistory, query=query_of(id=celery_id))
+
+    async def count_due_tasks(self) -> DueTasks:
+        """Count the tasks that a worker could take now, by handler and versions. Safe to repeat."""
+        return await self._http.call("GET", "/v1/due-tasks", DueTasks)
 
     async def get_task(self, task_id: str) -> Task:
         """Return the current state of a task. Safe to repeat."""

@@ -202,6 +202,8 @@ class OrbitClient:
     run_schedule = _blocking(_Client.run_schedule)
     delete_schedule = _blocking(_Client.delete_schedule)
     get_permissions = _blocking(_Client.get_permissions)
+    get_celery_history = _blocking(_Client.get_celery_history)
+    count_due_tasks = _blocking(_Client.count_due_tasks)
     list_task_causes = _blocking(_Client.list_task_causes)
     list_queues = _blocking(_Client.list_queues)
     pause_queue = _blocking(_Client.pause_queue)

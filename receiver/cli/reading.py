@@ -9,7 +9,7 @@ import click
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_key
 from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
+from orbit.terminal.ids import IdArgument, TaskIdArgument
 from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import http_option, log_level_option
@@ -75,7 +75,7 @@ def show() -> None:
 
 
 @show.command("task", cls=LazyCommand, work="receiver.commands.show:show_task")
-@click.argument("task_id", type=IdArgument(), required=False)
+@click.argument("task_id", type=TaskIdArgument(), required=False)
 @click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
 @_SHOW_RESULT
 @json_option
@@ -84,6 +84,9 @@ def show_task() -> None:
 
     If a result of the task has failed, this says so, with the cause and the id of its delivery. With --key, it also
     says what has become of the task in the outbox. The exit code is 1 while no result is stored.
+
+    With Celery's id as TASK_ID, this shows the newest task with that id, its call, its retries and its last exception.
+    Orbit finds them, so the credential needs tasks:read.
     """
 
 

@@ -9,7 +9,7 @@ import click
 
 from orbit.terminal.durations import Duration
 from orbit.terminal.examples import examples
-from orbit.terminal.ids import IdArgument
+from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.times import Since
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import log_level_option
@@ -79,7 +79,7 @@ def prune() -> None:
     work="receiver.commands.rebuild_view:rebuild_view",
     epilog=examples("receiver rebuild-view --dry-run", "receiver rebuild-view"),
 )
-@click.option("--task", "task_id", metavar="ID", type=IdArgument(), help="Only rebuild the view of this task.")
+@click.option("--task", "task_id", metavar="ID", type=TaskIdArgument(), help="Only rebuild the view of this task.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say how many views would change.")
 @click.option(
     "--include-refused",
@@ -106,7 +106,7 @@ def rebuild_view() -> None:
 )
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
 @click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
-@click.option("--task", "task_id", type=IdArgument(), help="The results of this task.")
+@click.option("--task", "task_id", type=TaskIdArgument(), help="The results of this task.")
 @click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option

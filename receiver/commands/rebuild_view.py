@@ -8,6 +8,7 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
 from receiver.commands.run import FAILURE, say, with_settings
+from receiver.commands.task_ids import task_to_repair
 from receiver.repair.verify.reading import Reader
 from receiver.repair.verify.rebuild import rebuild
 from receiver.settings import load_dsn, warn_of_exposure
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Rebuild the views of all scopes, and say what remains."""
     warn_of_exposure(dsn)
+    if task_id is not None:
+        task_id = await task_to_repair(task_id)
     changes = left = 0
     left_out: set[str] = set()
     async with Reader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:

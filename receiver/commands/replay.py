@@ -22,6 +22,7 @@ from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.run import FAILURE, fail, read_located, run, say
+from receiver.commands.task_ids import task_to_repair
 from receiver.consume.run import find_subscription
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import Kind
@@ -47,6 +48,8 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     settings = read_located()
     warn_of_exposure(settings.dsn)
     collect_less_often()
+    if task_id is not None:
+        task_id = run(task_to_repair(task_id))
     if since is not None:
         say(f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago")
     # Earlier events first: they have the lower versions.

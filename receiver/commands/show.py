@@ -11,6 +11,8 @@ import msgspec
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.sdk import OrbitClient
+from orbit.sdk.task_ids import NamedTask, as_orbit_id
+from orbit.terminal.celery import print_with_history, run_of
 from orbit.terminal.lines import line, members, shown, word
 from orbit.terminal.printer import Printer
 from receiver.commands.outbox import members_of as entry_members
@@ -25,6 +27,7 @@ from receiver.commands.reading import (
     with_discards,
 )
 from receiver.commands.run import FAILURE, fail, say, with_settings
+from receiver.commands.task_ids import task_named
 from receiver.inbox.body import Body, body_of
 from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by
 from receiver.outbox.outcome import State as Sending
@@ -48,6 +51,9 @@ async def show_task(
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with open_tables(settings) as (queries, rows):
+        history = None
+        if task_id is not None:
+            task_id, history = await _named(queries, rows, task_id)
         failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
         sent = None
@@ -57,7 +63,11 @@ async def show_task(
         if (view := await queries.view(wanted)) is None:
             if sent is not None:
                 Printer(as_json).members(await _story(sent))
-            _missing(settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent))
+            if history is not None:
+                print_with_history(Printer(as_json), run_of(history.tasks[-1]), history)
+            _missing(
+                settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent or history)
+            )
         last = await queries.events([view.last_event_id])
     row = {
         "task_id": wanted,
@@ -79,7 +89,7 @@ async def show_task(
         found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
     if sent is not None and sent.state != Sending.SUBMITTED:  # the result is that of an earlier task with the key
         say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
-    Printer(as_json).members(shown(found, documents={"result"} if show_result else ()))
+    print_with_history(Printer(as_json), shown(found, documents={"result"} if show_result else ()), history)
 
 
 @with_settings(load)
@@ -96,6 +106,14 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     said = {"intact": intact} | ({"pruned": True} if body is Body.PRUNED else {})
     found |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}
     Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
+
+
+async def _named(queries: Queries, rows: Quarantine, typed: str) -> NamedTask:
+    """Only ask Orbit for an id that the receiver's tables do not know."""
+    task_id = as_orbit_id(typed)
+    if task_id is not None and (await queries.view(task_id) or await rows.about(task_id, None)):
+        return NamedTask(task_id)
+    return await task_named(typed)
 
 
 async def _in_outbox(settings: Settings, key: str) -> Entry | None:

@@ -31,6 +31,7 @@ from receiver.observe.mistakes import note_handler, record
 from receiver.observe.monitor import Monitor
 from receiver.observe.node import NodeReader
 from receiver.observe.tally import Tally
+from receiver.observe.waiting import count_waiting
 from receiver.outbox.commits import CommitWatch
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
@@ -170,6 +171,7 @@ async def consume(
             tally=tally,
             mistakes=settings.mistakes,
             draining=shutdown.drain,
+            count_waiting=partial(count_waiting, client, settings.handler),
             node=NodeReader(settings) if settings.embedded else None,
         )
         stack.push_async_callback(monitor.close)

@@ -20,7 +20,7 @@ from receiver.inbox.outcome import Outcome
 from receiver.outbox.rows import Outbox, Summary
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
@@ -72,6 +72,7 @@ class Monitor:
         draining: asyncio.Event,
         loss: LossWatch,
         relay: Relay,
+        count_waiting: Callable[[], Awaitable[dict[str, int] | None]],
         node: NodeReader | None = None,
     ) -> None:
         self.node = node
@@ -90,6 +91,8 @@ class Monitor:
         self._draining = draining
         self._database = Recent(self._ask, every_s=ASK_EVERY_S)
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
+        self.waiting = Recent(count_waiting, every_s=COUNT_EVERY_S)
+        """The due tasks by queue name, or None if they are not known."""
         self._relay = relay
         self._more_checks: dict[str, Callable[[], str | None]] = {}
         self.stalled: Callable[[], str | None] = lambda: None
@@ -106,6 +109,7 @@ class Monitor:
         await self._database.close()
         await self._quarantined.close()
         await self._unsent.close()
+        await self.waiting.close()
 
     def add_check(self, name: str, problem: Callable[[], str | None]) -> None:
         """Let the readiness depend on another part of the process too. `problem` returns None if all is well."""
@@ -141,11 +145,16 @@ class Monitor:
         return replace(own, body=own.body + (of_node or b""))
 
     async def _own_metrics(self) -> Page:
+        of_receiver, by_queue = await asyncio.gather(self._of_receiver(), self.waiting.get())
+        due = metrics.gauge("receiver_tasks_waiting", "Due tasks that wait for a worker.", by_queue or {}, "queue_name")
+        return metrics.page([*of_receiver, due])
+
+    async def _of_receiver(self) -> Iterator[Metric]:
         if self.health.in_doubt:
             await self._database.get()
         waiting = await self.quarantined()
         summary = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
-        return metrics.page(chain(self._collect(waiting), self._of_outbox(summary)))
+        return chain(self._collect(waiting), self._of_outbox(summary))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""

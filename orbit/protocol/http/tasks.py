@@ -210,11 +210,19 @@ class TaskAccepted(Struct, frozen=True, gc=False, kw_only=True):
     created: bool
 
 
+class Uncommitted(OpenEnum):
+    """Why the body of an `exactly_once` task is not known to have committed, although its worker has SUCCEEDED."""
+
+    PENDING = "PENDING"
+    DISCARDED = "DISCARDED"
+
+
 class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task in a list, without payload, result and policy. Absent members have the same meaning as in a Task.
 
     A task that has failed, was cancelled or needs review has `retried`: whether a manual retry has replaced it. With an
     error code, it also has a `cause`, such as `KeyError at shop/tasks.py:14`. An older node sends neither.
+    An `exactly_once` task has `uncommitted` from its worker's success until its result is acknowledged.
     """
 
     task_id: Id
@@ -240,6 +248,7 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     completed_at: Time | UnsetType = UNSET
     cause: str | UnsetType = UNSET
     retried: bool | UnsetType = UNSET
+    uncommitted: Uncommitted | UnsetType = UNSET
 
 
 class CancelTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -121,7 +121,7 @@ TASK: Final = Statement(
     SELECT t.queue_id, {_QUEUE}, a.name, t.handler, t.handler_version, t.state, t.version, t.attempt_count,
         t.retry_max_attempts, t.recovery_safety, t.effect_uncertain, t.created_at, t.updated_at,
         t.available_at, t.deadline_at, t.cancel_requested_at, t.retry_of, OCTET_LENGTH(t.payload),
-        OCTET_LENGTH(t.result), UTC_TIMESTAMP(6), t.operation_key, t.labels
+        OCTET_LENGTH(t.result), UTC_TIMESTAMP(6), t.operation_key, t.labels, t.payload_version, t.application_id
     FROM {tasks} AS t JOIN {queues} AS q USING (queue_id) JOIN {namespaces} AS n ON n.namespace_id = q.namespace_id
         JOIN {applications} AS a ON a.application_id = t.application_id
     WHERE t.task_id = %s
@@ -135,7 +135,8 @@ DOCUMENTS: Final = Statement(f"SELECT payload, result FROM {tasks} WHERE task_id
 ATTEMPTS: Final = Statement(
     f"""
     SELECT epoch, state, instance_id, leased_at, lease_until, started_at, ended_at, outcome, decision,
-        next_available_at, (SELECT COUNT(*) FROM {evidence} AS e WHERE e.attempt_id = {attempts}.attempt_id)
+        next_available_at, (SELECT COUNT(*) FROM {evidence} AS e WHERE e.attempt_id = {attempts}.attempt_id),
+        error_code
     FROM {attempts} WHERE task_id = %s ORDER BY epoch DESC LIMIT {ATTEMPTS_MOST}
     """,
     ("id",),
@@ -150,7 +151,7 @@ CHANGES: Final = Statement(
 DELIVERIES_OF_TASK: Final = Statement(
     f"""
     SELECT d.subscription_id, a.name, {RECEIVER}, e.event_type, {_STATE}, d.attempts, d.attempt_budget, d.updated_at,
-        IF(d.phase IS NULL, NULL, d.cause)
+        IF(d.phase IS NULL, NULL, d.cause), d.delivery_id
     FROM {events} AS e JOIN {subscriptions} AS s ON s.queue_id = e.queue_id
         JOIN {deliveries} AS d ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id
         JOIN {applications} AS a ON a.application_id = s.application_id

@@ -85,12 +85,13 @@ class Ending(NamedTuple):
 
     cause: str | None
     retry: str | None
+    error_code: str | None
 
 
 async def of_tasks(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Ending]:
     """Return the cause and the retry of each of these tasks that exists."""
     rows = await tx.fetch(OF_TASKS, {"task_ids": task_ids}) if task_ids else []
-    return {task_id: Ending(code and cause_of(code, *facts), retry) for task_id, retry, code, *facts in rows}
+    return {task_id: Ending(code and cause_of(code, *facts), retry, code) for task_id, retry, code, *facts in rows}
 
 
 async def of_attempts(tx: Transaction, task_id: str, count: int) -> dict[int, str]:

@@ -58,3 +58,12 @@ def derived_column(name: str, type_: TypeEngine[Any], expression: str, *, nullab
 def refresh_derived(table: Table) -> str:
     """Return what must follow the assignments of an UPDATE in raw SQL."""
     return "".join(f", {column.name} = DEFAULT" for column in table.c if column.onupdate is not None)
+
+
+def label_id_hash(labels: str) -> str:
+    """Return the SQL for a checksum of the label `id` in canonical JSON. It is 0 without that label.
+
+    An index has this expression, so it may never change. Unlike a JSON function, it cannot make an INSERT fail, and
+    unlike a generated column, such an index survives MariaDB's mysqldump.
+    """
+    return f"""CRC32(SUBSTRING_INDEX(SUBSTRING({labels}, LOCATE(_utf8mb4'"id":"', {labels})), _utf8mb4'"', 4))"""

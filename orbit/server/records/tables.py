@@ -31,6 +31,7 @@ from orbit.server.records.columns import (
     derived_column,
     digest_column,
     id_column,
+    label_id_hash,
     time_column,
     time_key,
     trace_column,
@@ -146,6 +147,7 @@ tasks: Final = Table(
     # For lists of tasks by state, the longest in the state first.
     Index("ix_tasks_listed", "queue_id", "application_id", "state", "updated_at"),
     Index("ix_tasks_key", "operation_key"),
+    Index("ix_tasks_label_id", text(f"({label_id_hash('labels')})")),
     Index("ix_tasks_overdue", "state", "start_before"),
     # For tasks with the same capability, key and priority, the oldest is always assigned first.
     Index(

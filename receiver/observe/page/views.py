@@ -17,8 +17,10 @@ from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.page.words import moment
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.due import COUNTED
 from orbit.protocol.json.values import format_time, parse_id, parse_time
 from orbit.runtime.monitor import Page, plain
+from orbit.sdk.task_ids import history_of
 from orbit.terminal.shell import option
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
 
     from orbit.page.access import Access
     from orbit.page.site import View
+    from orbit.protocol.http.celery import CeleryHistory
     from orbit.runtime.monitor import Address, Request
     from orbit.sdk import OrbitClient
     from receiver.inbox.queries import StoredEvent
@@ -41,6 +44,8 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 PAGE: Final = 50
+HISTORY_S: Final = 1.0
+"""Every search first asks Orbit, and must still have time for the receiver's tables if Orbit is silent."""
 
 T = TypeVar("T")
 
@@ -101,7 +106,9 @@ class Pages:
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
         facts, tally = self._facts, self._facts.monitor.tally
-        (checks, stored, backlog), reviews = await asyncio.gather(facts.read(), facts.reviews.get())
+        (checks, stored, backlog), reviews, waiting = await asyncio.gather(
+            facts.read(), facts.reviews.get(), facts.monitor.waiting.get()
+        )
         known = None if isinstance(stored, str) else stored
         refused = [] if known is None else known.refused or []
         wrong = problems(
@@ -129,6 +136,8 @@ class Pages:
             backlog=None if isinstance(backlog, str) else backlog,
             stored=known,
             reviews=reviews,
+            waiting=waiting,
+            counted=COUNTED,
             charts=[
                 _of_process("Last 15 minutes", tally, tally.quarter, begin="15 min ago", unit="15 s"),
                 _of_inbox(known.day)
@@ -156,9 +165,20 @@ class Pages:
         """Show the task and the event with an id or a key. With `text`, also the result and the stored text.
 
         If only the embedded Orbit knows it, as for a task that waits or runs, go to its page, unless `only` is given.
+        Celery's id stands for the newest task of its history.
         """
-        queries = self._facts.queries
         key, as_id = parse_search(request.query.get("id", ""))
+        history = await self._history(key)
+        if history is not None and not isinstance(history, str):
+            if self._node is not None and "only" not in request.query:
+                return _see_other(f"tasks/find?{urlencode({'id': key})}")
+            key = as_id = history.tasks[-1].task_id
+        return await self._found(request, key, as_id, history)
+
+    async def _found(
+        self, request: Request, key: str, as_id: str | None, history: CeleryHistory | str | None
+    ) -> Content | Page:
+        queries = self._facts.queries
         wanted = as_id or key
         async with asyncio.timeout(FIND_S):
             view, event = await queries.view(wanted), await queries.event(wanted)
@@ -166,21 +186,26 @@ class Pages:
             last = [] if view is None else await queries.events([view.last_event_id])
             unsent = await self._facts.outbox.keyed(key)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
+        about = told_by(last[0]) if last else Told()
         none: list[FailedResult] = []
-        failed, has_task = await asyncio.gather(
+        failed, has_task, history = await asyncio.gather(
             _known(none) if refused or event else self._failed(as_id, key),
             _known(None) if view or event or keyed else self._has_task(key),
+            self._history(about.labels["id"]) if history is None and about.labels.get("id") else _known(history),
         )
+        runs = [] if history is None or isinstance(history, str) else history.tasks
         if keyed:
             return self._content("keyed.html", key=key, events=keyed, refused=refused, failed=failed, outbox=unsent)
         if has_task and not (refused or failed or "only" in request.query):
             return _see_other(f"tasks/find?{urlencode({'id': key})}")
         return self._content(
             "found.html",
-            HTTPStatus.OK if view or event or unsent or has_task else HTTPStatus.NOT_FOUND,
+            HTTPStatus.OK if view or event or unsent or has_task or runs else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
-            about=told_by(last[0]) if last else Told(),
+            about=about,
+            history=history,
+            runs=runs,
             arguments=as_id or option("--key", key),
             event=None if event is None else _row(event),
             body=None if event is None else body_of(event.event, event.sha256),
@@ -191,13 +216,16 @@ class Pages:
             has_task=has_task,
         )
 
+    async def _history(self, celery_id: str) -> CeleryHistory | str | None:
+        return await answer_of(history_of(self._client, celery_id), HISTORY_S)
+
     async def _failed(self, task_id: str | None, key: str) -> list[FailedResult] | str:
         subscription_id = self._facts.settings.subscription_id
-        return await answer_of(failed_in_orbit(self._client, subscription_id, task_id, key), FIND_S)
+        return await answer_of(failed_in_orbit(self._client, subscription_id, task_id, key), FIND_S - HISTORY_S)
 
     async def _has_task(self, key: str) -> bool | None:
         """Return whether the embedded Orbit has a page for an id or a key, or None if that is not known."""
-        page = None if self._node is None else await self._node.page("find", {"id": key}, FIND_S)
+        page = None if self._node is None else await self._node.page("find", {"id": key}, FIND_S - HISTORY_S)
         return None if page is None else page.status is HTTPStatus.OK
 
     async def _keyed(self, key: str, *, optional: bool) -> list[Row]:

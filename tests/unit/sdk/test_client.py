@@ -214,6 +214,15 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         {"causes": [], "incomplete": []},
     ),
+    "get_celery_history": (
+        lambda client: client.get_celery_history("order-17"),
+        "GET",
+        "/v1/celery-history?id=order-17",
+        None,
+        None,
+        {"celery_id": "order-17", "tasks": [SUMMARY], "call": {"name": "shop.charge"}},
+    ),
+    "count_due_tasks": (lambda client: client.count_due_tasks(), "GET", "/v1/due-tasks", None, None, {"kinds": []}),
     "list_queues": (lambda client: client.list_queues(), "GET", "/v1/queues", None, None, {"queues": []}),
     "create_subscription": (
         lambda client: client.create_subscription("key", SUBSCRIBE),

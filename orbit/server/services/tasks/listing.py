@@ -10,9 +10,9 @@ from msgspec import UNSET, Raw
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
-from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary
+from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary, Uncommitted
 from orbit.server.decide.recovery import RETRIED
-from orbit.server.records import audit, causes, history
+from orbit.server.records import audit, causes, due, history, uncommitted
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
 from orbit.server.services.responses import named, page_of, shown
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.causes import TaskCauses
+    from orbit.protocol.http.due import DueTasks
     from orbit.server.platform import Platform
     from orbit.server.services.access import Caller
 
@@ -75,8 +76,7 @@ async def list_tasks(
         owner = {"queue_id": caller.queue_id, "application_id": caller.application_id}
         found = await tx.fetch(statement, {**owner, **wanted, "at": at, "task_id": task_id, "page": limit + 1})
         rows, more = page_of(named(sql.OUTLINE, found), limit, lambda row: _cursor(row[order], row["task_id"]))
-        endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if row["state"] in RETRIED])
-        return TaskPage(tasks=[_summary(row, endings.get(row["task_id"])) for row in rows], next=more)
+        return TaskPage(tasks=await summaries(tx, rows), next=more)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
@@ -86,6 +86,11 @@ async def count_causes(platform: Platform, caller: Caller) -> TaskCauses:
     return await platform.pool.read(
         lambda tx: causes.count(tx, caller.queue_id, caller.application_id), budget_s=platform.limits.transaction_s
     )
+
+
+async def count_due(platform: Platform, caller: Caller) -> DueTasks:
+    """Count the tasks that a worker on the caller's queue could take now. Safe to cancel."""
+    return await platform.pool.read(lambda tx: due.count(tx, caller.queue_id), budget_s=platform.limits.transaction_s)
 
 
 async def list_events(platform: Platform, caller: Caller, task_id: str, after: int, limit: int) -> EventPage:
@@ -117,7 +122,14 @@ async def _past(
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
-def _summary(row: dict[str, Any], ending: causes.Ending | None) -> TaskSummary:
+async def summaries(tx: Transaction, rows: list[dict[str, Any]]) -> list[TaskSummary]:
+    """Add to the rows of tasks what other tables know about their ends. Safe to cancel."""
+    endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if row["state"] in RETRIED])
+    bodies = await uncommitted.of_tasks(tx, [row["task_id"] for row in rows if row["state"] == TaskState.SUCCEEDED])
+    return [_summary(row, endings.get(row["task_id"]), bodies.get(row["task_id"])) for row in rows]
+
+
+def _summary(row: dict[str, Any], ending: causes.Ending | None, body: Uncommitted | None) -> TaskSummary:
     return shown(
         TaskSummary,
         row,
@@ -126,4 +138,5 @@ def _summary(row: dict[str, Any], ending: causes.Ending | None) -> TaskSummary:
         labels=labels_of(row),
         cause=UNSET if ending is None else ending.cause or UNSET,
         retried=UNSET if ending is None else ending.retry is not None,
+        uncommitted=body or UNSET,
     )

@@ -5,8 +5,11 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from orbit.protocol.errors import ErrorCode
+from orbit.protocol.celery import parse_celery_id
+from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.http.causes import TaskCauses
+from orbit.protocol.http.celery import CeleryHistory
+from orbit.protocol.http.due import DueTasks
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import (
@@ -23,7 +26,7 @@ from orbit.protocol.json.values import parse_counter, parse_key, parse_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.schemas import worker_schema
 from orbit.server.offload import offload
-from orbit.server.services.tasks import cancel, history, listing, read, recovery, submit
+from orbit.server.services.tasks import cancel, celery, history, listing, read, recovery, submit
 from orbit.server.web.http.batch import BATCH
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, paging, place
@@ -53,6 +56,12 @@ async def _get_task(call: Call) -> Answer:
     return Answer(await read.wait(call.platform, call.caller, task_id, wait_s, call.authenticate))
 
 
+async def _get_celery_history(call: Call) -> Answer:
+    if (celery_id := call.query.get("id")) is None:
+        raise InvalidValue("id", "is required")
+    return Answer(await celery.get_history(call.platform, call.caller, celery_id))
+
+
 async def _retry_task(call: Call) -> Answer:
     accepted = await recovery.retry(call.platform, call.caller, call.operation_key, call.id, call.trace)
     return Answer(accepted, created=accepted.created)
@@ -78,6 +87,12 @@ _LIST: Final = (
         parse=lambda text: parse_time(text, "since"),
     ),
     *paging(listing.CURSOR, listing.parse_cursor),
+)
+_CELERY_ID: Final = Query(
+    name="id",
+    description="Celery's id of a task. It is required, and its first 128 characters count.",
+    schema={"type": "string", "minLength": 1},
+    parse=parse_celery_id,
 )
 _COUNTER: Final[str] = json.loads(worker_schema())["$defs"]["counter"]["pattern"]
 _BY_NUMBER: Final = paging(_COUNTER, lambda text: parse_counter(text, "after"))
@@ -115,6 +130,25 @@ TASKS: Final = (
         permission=Permission.TASKS_READ,
         handler=lambda call: listing.count_causes(call.platform, call.caller),
         response=TaskCauses,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/celery-history",
+        name="getCeleryHistory",
+        summary="Read the application's tasks with one id of Celery, with their call and their last exception.",
+        permission=Permission.TASKS_READ,
+        handler=_get_celery_history,
+        response=CeleryHistory,
+        query=(_CELERY_ID,),
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/due-tasks",
+        name="countDueTasks",
+        summary="Count the tasks that wait for a worker of the credential's queue, by handler and versions.",
+        permission=Permission.WORKERS_CONSUME,
+        handler=lambda call: listing.count_due(call.platform, call.caller),
+        response=DueTasks,
     ),
     *BATCH,
     Endpoint(

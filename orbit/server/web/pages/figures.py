@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit.page.charts import Bar, Chart, chart
 from orbit.protocol.http.causes import has_place
 from orbit.protocol.http.tasks import TaskState
-from orbit.server.records import browse, causes, sums
+from orbit.server.records import browse, causes, celery, sums
 from orbit.server.records.schedules import CLOCK
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ async def read_causes(tx: Transaction, to_review: Collection[str]) -> dict[str, 
     found.sort(key=lambda one: (not one.tasks.open, one.tasks.state is TaskState.FAILED, -one.tasks.open))
     return {
         "shown": found[:CAUSES],
+        "names": await celery.names_of_handlers(tx, [(one.queue_id, one.tasks.handler) for one in found[:CAUSES]]),
         "more": len(found[CAUSES:]),
         "more_sources": bool(sources),
         "capped": causes.COUNTED if capped else None,
@@ -120,6 +121,7 @@ async def read_handlers(tx: Transaction) -> dict[str, Any]:
         "behind_s": 60 * max(1, math.ceil((now - finished[0]).total_seconds() / 60)),
         "first": first,
         "shown": shown,
+        "names": await celery.names_of_handlers(tx, shown),
         "more": rows[0][0] - len(shown) if rows else 0,
     }
 

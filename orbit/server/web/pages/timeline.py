@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.protocol.celery import CONTINUED
 from orbit.protocol.worker.attempt import Decision
 
 if TYPE_CHECKING:
@@ -39,11 +40,12 @@ class Attempt(NamedTuple):
     decision: str | None
     next_available_at: datetime | None
     late_reports: int
+    error_code: str | None = None
 
     @property
     def kind(self) -> str:
         """How it ended, or its state."""
-        return self.outcome or self.state
+        return CONTINUED.get(self.error_code or "") or self.outcome or self.state
 
 
 class Line(NamedTuple):

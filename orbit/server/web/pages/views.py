@@ -13,6 +13,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.http.causes import readable
@@ -20,11 +21,12 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.recent import Recent
-from orbit.server.records import browse, causes
+from orbit.server.records import browse, causes, celery, uncommitted
 from orbit.server.records.depths import MOST
 from orbit.server.records.failures import read_failures
 from orbit.server.records.keys import labels_of
 from orbit.server.services.schedules.manage import of_queue
+from orbit.server.services.tasks.celery import read_history
 from orbit.server.web.pages import figures
 from orbit.server.web.pages.problems import problems
 from orbit.server.web.pages.timeline import DECISIONS, Attempt, end_of, lines
@@ -57,6 +59,7 @@ _TASK: Final = (
     *("queue_id", "queue", "application", "handler", "handler_version", "state", "version", "attempt_count"),
     *("max_attempts", "recovery_safety", "effect_uncertain", "created_at", "updated_at", "available_at"),
     *("deadline_at", "cancel_requested_at", "retry_of", "payload_bytes", "result_bytes", "now", "key", "labels"),
+    *("payload_version", "application_id"),
 )
 _SUBSCRIPTION: Final = (
     *("queue_id", "queue", "application", "event_types", "enabled", "window", "attempt_budget", "created_at"),
@@ -146,7 +149,10 @@ class Pages:
         except InvalidValue as error:
             return Content("wrong.html", {"reason": str(error)}, HTTPStatus.BAD_REQUEST)
         except Gone:
-            reason = "There is no task, event, queue or subscription with this id or key. Perhaps it was removed."
+            reason = (
+                "There is no task, event, queue or subscription with this id or key. Perhaps it was removed,"
+                " or is still in the outbox."
+            )
             return Content("wrong.html", {"reason": reason}, HTTPStatus.NOT_FOUND)
         except DatabaseError as error:
             return Content("wrong.html", {"reason": f"The database does not answer: {error}"})
@@ -155,10 +161,12 @@ class Pages:
         found = None if wanted is None else await tx.fetch_one(browse.FIND, {"id": wanted})
         if wanted is None or found is None:
             keyed = await tx.fetch(browse.KEYED, {"key": key, "count": TASKS})
-            if not keyed:
+            if keyed:
+                return Content("keyed.html", {"key": key, "tasks": keyed, **await _about_listed(tx, keyed)})
+            runs = [one.task_id for one in await celery.find(tx, key) if one.handler not in ANNOUNCEMENTS]
+            if not runs:
                 raise Gone
-            endings = await causes.of_tasks(tx, [row[0] for row in keyed])
-            return Content("keyed.html", {"key": key, "tasks": keyed, "endings": endings})
+            return await _task(tx, runs[0], runs[0], documents="text" in request.query)
         kind, one = found
         match kind:
             case "queue" if request.query.get("view") == "schedules":
@@ -205,11 +213,22 @@ class Pages:
                 "state": state,
                 "states": [state.value for state in TaskState],
                 "tasks": tasks,
-                "endings": await causes.of_tasks(tx, [one["task_id"] for one in tasks]),
+                **await _about_listed(tx, rows[:TASKS]),
                 "older": older,
                 "newest": "at" not in request.query,
             },
         )
+
+
+async def _about_listed(tx: Transaction, rows: list[tuple[Any, ...]]) -> dict[str, Any]:
+    """Read what a list shows beside its rows, which begin with a task's id, handler and state."""
+    handlers = {task_id: handler for task_id, handler, *_ in rows}
+    succeeded = [task_id for task_id, _, state, *_ in rows if state == TaskState.SUCCEEDED]
+    return {
+        "endings": await causes.of_tasks(tx, list(handlers)),
+        "uncommitted": await uncommitted.of_tasks(tx, succeeded),
+        "names": await celery.names_of_tasks(tx, handlers),
+    }
 
 
 async def _schedules(tx: Transaction, queue_id: str, after: str) -> Content:
@@ -231,6 +250,10 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
     if not endings:
         raise Gone
     begin = attempts[0].leased_at if len(attempts) == browse.ATTEMPTS_MOST else task["created_at"]
+    labels, is_celery, history = labels_of(task), task["payload_version"] == PAYLOAD_VERSION, None
+    if is_celery and ID_LABEL in labels:
+        history = await read_history(tx, labels.pop(ID_LABEL), task["queue_id"], task["application_id"], task_id)
+    bodies = await uncommitted.of_tasks(tx, [task_id] if task["state"] == TaskState.SUCCEEDED else [])
     return Content(
         "task.html",
         {
@@ -239,7 +262,11 @@ async def _task(tx: Transaction, task_id: str, wanted: str, *, documents: bool) 
             "task": task,
             "ending": endings[task_id],
             "causes": await causes.of_attempts(tx, task_id, browse.ATTEMPTS_MOST),
-            "labels": labels_of(task),
+            "labels": labels,
+            "is_celery": is_celery,
+            "is_announcement": task["handler"] in ANNOUNCEMENTS,
+            "history": history,
+            "uncommitted": bodies.get(task_id),
             "lines": lines(attempts, begin, task["now"]),
             "begin": begin,
             "end": end_of(attempts, task["now"]),

@@ -183,7 +183,7 @@ async def test_a_result_that_waits_for_its_own_retry_is_no_failure(embedded, tmp
         assert ("retry" in text, "failed" in text) == (True, False), text
 
 
-async def test_screenshot_of_a_django_site_whose_advice_works_as_typed(site, own_database, chromium):  # noqa: F811
+async def test_the_advice_of_a_django_site_works_as_typed(site, own_database, chromium):  # noqa: F811
     await manage("migrate", "--run-syncdb", variables=site)
     await manage("shell", "-c", SEND, variables=site)
     async with (
@@ -201,7 +201,6 @@ async def test_screenshot_of_a_django_site_whose_advice_works_as_typed(site, own
 
         await browser.open(line["url"])
         await browser.follow(page.get_by_role("link", name="Tasks", exact=True))
-        await browser.keep("embedded-page")
         command = shlex.split(await page.locator("pre", has_text="task retry").inner_text())
         await search("WAITING")
         assert "waiting" in await browser.text()

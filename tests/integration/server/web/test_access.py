@@ -96,6 +96,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "retryTask": Asked("ended"),
     "getPermissions": Asked(),
     "listTaskCauses": Asked(),
+    "getCeleryHistory": Asked(query="?id=order-17"),
+    "countDueTasks": Asked(),
     "listQueues": Asked(),
     "pauseQueue": Asked(),
     "resumeQueue": Asked(),
@@ -128,7 +130,16 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "runSchedule": Asked(),
     "deleteSchedule": Asked(),
 }
-LISTS: Final = {"getPermissions", "listTaskCauses", "listTasks", "listQueues", "listSubscriptions", "listSchedules"}
+LISTS: Final = {
+    "getCeleryHistory",
+    "countDueTasks",
+    "getPermissions",
+    "listTaskCauses",
+    "listTasks",
+    "listQueues",
+    "listSubscriptions",
+    "listSchedules",
+}
 """They have no ids in their requests. Everybody gets a list of their own."""
 PUBLIC: Final = {
     "/livez",

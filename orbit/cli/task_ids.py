@@ -1,0 +1,39 @@
+"""The task that a command's TASK_ID names. For Celery's id, that is the newest task of its history."""
+
+from __future__ import annotations
+
+from orbit.cli.run import Failed, say
+from orbit.protocol.celery import is_continued
+from orbit.sdk import OrbitClient
+from orbit.sdk.task_ids import NamedTask, find_task
+from orbit.terminal.lines import printable
+
+
+async def task_named(client: OrbitClient, typed: str) -> NamedTask:
+    """Raises Failed if there is no such task. Safe to cancel."""
+    if (found := await find_task(client, typed)) is None:
+        raise Failed(
+            f"there is no task {printable(typed)} (NOT_FOUND). It may still be in the outbox, or have been removed."
+            " To find every task by Celery's id, Orbit needs release 0.6.0 and its migration"
+        )
+    return found
+
+
+async def task_to_change(client: OrbitClient, typed: str) -> str:
+    """Return Orbit's id for a command that changes a task. Raises Failed. Safe to cancel."""
+    task_id, history = await task_named(client, typed)
+    if history is not None:
+        newest = history.tasks[-1]
+        # To repeat this one would run the work twice, and to cancel it would stop nothing.
+        if is_continued(newest.state, newest.error_code):
+            raise Failed(
+                f"the next run of {printable(typed)} is still in the outbox, or has ended and was removed;"
+                " see: receiver outbox list"
+            )
+        say(f"the newest task with Celery's id {printable(typed)} is {task_id}")
+        if newest.uncommitted:
+            raise Failed(
+                "this exactly_once task has ended in Orbit, but its body has not committed;"
+                f" see: receiver show task {task_id}"
+            )
+    return task_id

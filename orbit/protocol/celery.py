@@ -1,0 +1,134 @@
+"""Read what a task of Celery has stored, for pages and commands. Only `receiver.celery` writes these forms.
+
+Any release can have written them, and anybody can submit a task that looks like one. So whatever is missing or has
+another form is left out. A message's body is never read, because it has the arguments that `argsrepr` hides.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.celery import CeleryCall, CeleryFailure
+from orbit.protocol.http.tasks import TaskState, Uncommitted
+
+PAYLOAD_VERSION: Final = "celery"
+ID_LABEL: Final = "id"
+ID_LENGTH: Final = 128
+ANNOUNCEMENTS: Final = frozenset({"celery.announce", "celery.announce-large"})
+"""These handlers tell Celery how a task has ended. Their tasks have its id, but are no runs of it."""
+HANDED_BACK: Final = '{"$exactly_once":"'
+"""The result of an `exactly_once` task begins with this and the task's id. The rest is its payload."""
+CONTINUED: Final = {"CELERY_RETRY": "RETRIED", "CELERY_REQUEUED": "REQUEUED", "CELERY_RATE_LIMITED": "RATE_LIMITED"}
+"""The error codes after which the same id runs again, each with the word for people."""
+
+_CARRIERS: Final = frozenset({"celery.other-queue", "celery.large"})
+_CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKED"}
+_UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
+_MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
+_HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
+_TEXT_MOST: Final = 2000
+_TRACEBACK_MOST: Final = 16_000
+
+
+def parse_celery_id(text: str) -> str:
+    """Return the part of an id that its label has. An application can choose any text. Raises InvalidValue."""
+    if not text or re.search(r"[\ud800-\udfff]", text):
+        raise InvalidValue("id", "must be Orbit's or Celery's id of a task")
+    return text[:ID_LENGTH]
+
+
+def status_of(state: str, error_code: object = None, uncommitted: object = None) -> str:
+    """Return a task's state as people mean it: a retry is no cancellation, and only a commit is a body's success."""
+    if state == TaskState.CANCELLED:
+        return _CANCELLED.get(str(error_code), state)
+    return _UNCOMMITTED.get(uncommitted, state)
+
+
+def is_continued(state: str, error_code: object) -> bool:
+    """Whether a task has ended by sending another one with its id."""
+    return state == TaskState.CANCELLED and error_code in CONTINUED
+
+
+def has_message(text: str) -> bool:
+    """Whether a result, or an event with its result, holds a message that was handed back."""
+    return _MESSAGE_IN_RESULT.search(text) is not None
+
+
+def is_hashed(handler: str) -> bool:
+    """Whether a handler can stand for a name with characters that Orbit does not allow."""
+    return _HASHED_NAME.fullmatch(handler) is not None
+
+
+def hides_name(handler: str) -> bool:
+    """Whether only the payload has the name of a task with this handler."""
+    return handler in _CARRIERS or is_hashed(handler)
+
+
+def call_in(payload: str) -> CeleryCall:
+    """Describe the message in a payload. For a retry, see `with_arguments_of`."""
+    message = _parse(payload)
+    headers = _object(message.get("headers"))
+    retries = headers.get("retries")
+    call = CeleryCall(
+        name=_text(headers.get("task")),
+        queue_name=_text(message.get("queue")),
+        retries=retries if isinstance(retries, int) else 0,
+    )
+    # Celery does not pass a sender's `argsrepr` on to a retry, and its own tasks have whole calls as their arguments.
+    if retries or call.name.startswith("celery."):
+        return call
+    return replace(call, argsrepr=_text(headers.get("argsrepr")), kwargsrepr=_text(headers.get("kwargsrepr")))
+
+
+def with_arguments_of(first: CeleryCall, retry: CeleryCall) -> CeleryCall:
+    """Give a retry the arguments of the first call, unless another task has replaced that one."""
+    if first.name != retry.name:
+        return retry
+    return replace(retry, argsrepr=first.argsrepr, kwargsrepr=first.kwargsrepr)
+
+
+def failure_in_result(task_id: str, result: str) -> CeleryFailure | None:
+    """Read the result of an attempt that has not succeeded."""
+    details = _parse(result)
+    return _failure(task_id, details.get("exception"), details.get("message"), details.get("traceback"))
+
+
+def failure_in_announcement(task_id: str, payload: str) -> CeleryFailure | None:
+    """Read the exception with which an `exactly_once` body has failed for good."""
+    error = _parse(_object(_parse(payload).get("end")).get("error"))
+    exception = _object(error.get("exception"))
+    arguments = exception.get("exc_message")
+    message = ", ".join(map(str, arguments)) if isinstance(arguments, list) else arguments
+    return _failure(task_id, exception.get("exc_type"), message, error.get("traceback"))
+
+
+def _failure(task_id: str, exception: object, message: object, traceback: object) -> CeleryFailure | None:
+    if not (name := _text(exception)):
+        return None
+    last_frames = _encodable(traceback)[-_TRACEBACK_MOST:]
+    return CeleryFailure(task_id=task_id, exception=name, message=_text(message), traceback=last_frames)
+
+
+def _parse(text: object) -> dict[str, Any]:
+    try:
+        return _object(json.loads(text)) if isinstance(text, str) else {}
+    except (ValueError, RecursionError):
+        return {}
+
+
+def _object(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _text(value: object) -> str:
+    text = _encodable(value)
+    return text if len(text) <= _TEXT_MOST else f"{text[:_TEXT_MOST]}…"
+
+
+def _encodable(value: object) -> str:
+    return value.encode(errors="backslashreplace").decode() if isinstance(value, str) else ""

@@ -1,0 +1,58 @@
+"""Find the `exactly_once` tasks whose body is not known to have committed.
+
+Their worker only hands the payload back. The body runs when a receiver stores that result, and the receiver
+acknowledges it after the COMMIT. So the deliveries tell, and nothing more has to be stored.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.statement import Statement
+from orbit.protocol.celery import HANDED_BACK
+from orbit.protocol.http.tasks import DeliveryState, Uncommitted
+from orbit.server.records.tables import deliveries, events, subscriptions, tasks
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.transaction import Transaction
+
+_DELIVERIES: Final = Statement(
+    f"""
+    SELECT STRAIGHT_JOIN t.task_id, s.binding IS NOT NULL, s.enabled, d.state
+    FROM {tasks} AS t FORCE INDEX (PRIMARY)
+        JOIN {events} AS e ON e.task_id = t.task_id AND e.task_version = t.version
+        JOIN {subscriptions} AS s ON s.queue_id = t.queue_id
+        JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)
+            ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id
+    WHERE t.task_id IN (%s)
+    """,
+    ("task_ids",),
+)
+_HANDED_BACK: Final = Statement(
+    f"""
+    SELECT task_id FROM {tasks} FORCE INDEX (PRIMARY)
+    WHERE task_id IN (%s) AND LEFT(result, {len(HANDED_BACK) + 32}) = CONCAT(%s, task_id)
+    """,
+    ("task_ids", "start"),
+)
+
+
+async def of_tasks(tx: Transaction, succeeded: Sequence[str]) -> dict[str, Uncommitted]:
+    """Return those of these tasks that have an uncommitted body. It reads no result that is acknowledged."""
+    if not succeeded:
+        return {}
+    # Orbit does not know who runs the bodies. So it takes receivers before other consumers, and among them those that
+    # are not paused. If several remain, all must have acknowledged.
+    by_rank: dict[str, dict[tuple[int, int], set[str]]] = {task_id: {} for task_id in succeeded}
+    for task_id, is_receiver, enabled, state in await tx.fetch(_DELIVERIES, {"task_ids": succeeded}):
+        by_rank[task_id].setdefault((is_receiver, enabled), set()).add(state)
+    states = {task_id: ranks[max(ranks)] if ranks else set() for task_id, ranks in by_rank.items()}
+    if not (doubtful := [task_id for task_id in succeeded if states[task_id] != {DeliveryState.ACKED}]):
+        return {}
+    return {
+        task_id: Uncommitted.DISCARDED if DeliveryState.DISCARDED in states[task_id] else Uncommitted.PENDING
+        for (task_id,) in await tx.fetch(_HANDED_BACK, {"task_ids": doubtful, "start": HANDED_BACK})
+    }

@@ -1,0 +1,85 @@
+"""Orbit finds tasks by Celery's id, and counts those that are due."""
+
+from asyncio import to_thread
+
+import pytest
+
+from orbit.mysql.pool import LanePool
+from orbit.mysql.statement import Statement
+from orbit.sdk import OrbitClient
+from orbit.sdk.task_ids import find_task
+from orbit.server.records import celery, due
+from orbit.server.records.layout import VERSION_TABLE
+from orbit.server.records.migrate import migrate
+from orbit.server.records.tables import tasks
+from tests.integration.server.services.tasks.test_causes import credentials_of
+from tests.support.database import admin
+from tests.support.platform.nodes import fresh_credentials
+
+
+@pytest.fixture
+async def client(node, credentials):
+    async with OrbitClient(node.base_url, credentials_of(credentials)) as made:
+        yield made
+
+
+async def send(client, celery_id, handler="shop.charge", payload_version="celery", **labels):
+    return (
+        await client.submit(handler, {}, payload_version=payload_version, labels={"id": celery_id, **labels})
+    ).task_id
+
+
+async def found(client, celery_id):
+    return [one.task_id for one in (await client.get_celery_history(celery_id)).tasks]
+
+
+@pytest.mark.parametrize("celery_id", ["6f1c2a9e-4b7d-4e0a-9c35-d81b7f20a4c6", "f" * 32, '订单 "17" \\%'])
+async def test_an_id_names_the_newest_of_its_own_runs(client, celery_id):
+    runs = [await send(client, celery_id), await send(client, celery_id, arguments_sha256="0", task="shop.charge")]
+    await send(client, celery_id, "celery.announce")
+    await send(client, celery_id, payload_version="v1")
+    await send(client, celery_id + "0")
+    assert await found(client, celery_id) == runs
+    assert (await find_task(client, celery_id)).task_id == runs[-1]
+    assert (await find_task(client, runs[0])).task_id == runs[0]
+
+
+async def test_another_application_does_not_find_it(client, node, platform_dsn):
+    await send(client, "order-17")
+    async with OrbitClient(node.base_url, credentials_of(await fresh_credentials(platform_dsn))) as stranger:
+        assert await find_task(stranger, "order-17") is None
+
+
+@pytest.mark.long
+async def test_a_task_from_before_the_migration_is_found_before_and_after_it(client, mysql, platform_dsn):
+    root = mysql.admin.with_database(platform_dsn.database)
+    await admin.sql(root, f"DROP INDEX ix_tasks_label_id ON {tasks}")
+    await admin.sql(root, f"UPDATE {VERSION_TABLE} SET version_num = '0043'")
+    try:
+        task_id = await send(client, "order-17")
+        assert await found(client, "order-17") == [task_id]
+    finally:
+        await to_thread(migrate, root)
+    assert await found(client, "order-17") == [task_id]
+
+
+async def test_only_due_tasks_are_counted(client):
+    for options in ({}, {"priority": 9}, {"concurrency_key": "a"}):
+        await client.submit("mail", {}, **options)
+        await client.submit("mail", {}, delay_s=3600, **options)
+    await client.submit("reminder", {}, delay_s=3600)
+    assert [(one.handler, one.count) for one in (await client.count_due_tasks()).kinds] == [("mail", 3)]
+
+
+async def test_both_use_their_indexes(client, credentials, platform_dsn):
+    await send(client, "order-17")
+    values = {"member": '"id":"order-17"', "queue_id": credentials["queue_id"], "application_id": None}
+    values |= {"handler": "shop.charge", "handler_version": "v1", "payload_version": "celery", "now": "2100-01-01"}
+
+    async def plan(statement):
+        explain = Statement(f"EXPLAIN FORMAT=TREE {statement.text}", statement.names)
+        return str(await pool.read(lambda tx: tx.fetch(explain, values), budget_s=5))
+
+    async with LanePool(platform_dsn, 1, name="plans") as pool:
+        assert f"Index lookup on {tasks} using ix_tasks_label_id" in await plan(celery.BY_INDEX)
+        assert (await plan(due.COUNT)).count("Covering index range scan") == 2

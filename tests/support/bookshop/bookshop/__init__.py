@@ -1,0 +1,1 @@
+"""A Celery application with names as a real one has them, for the pages and their screenshots."""
