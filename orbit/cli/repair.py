@@ -20,8 +20,10 @@ from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_ret
 from orbit.cli.task_ids import task_to_change
 from orbit.cli.watch import TASK_FIRST
 from orbit.protocol.celery import is_continued
+from orbit.protocol.errors import ErrorCode
 from orbit.runtime.process.lifetime import undone_by_signal
-from orbit.sdk import OrbitClient, Resolution, ResolveTask, Task, TaskState, TaskSummary, new_operation_key
+from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask, Task, TaskState, TaskSummary, new_operation_key
+from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.printer import Printer, json_option
@@ -128,11 +130,24 @@ def _change_one(
 ) -> None:
     """Change the task with Orbit's or Celery's id, and print the answer. Ends the process like `run`."""
 
+    async def change(client: OrbitClient) -> Task:
+        if has_orbit_form(typed):
+            try:
+                return await call(client, typed.lower())
+            except HTTPError as error:
+                if error.code != ErrorCode.NOT_FOUND:
+                    raise
+        return await call(client, await task_to_change(client, typed))
+
     async def work(client: OrbitClient) -> None:
-        Printer(as_json, TASK_FIRST)(await call(client, await task_to_change(client, typed)))
+        Printer(as_json, TASK_FIRST)(await change(client))
 
     # After a retry whose answer was lost, Celery's id names the new task, so the same key has other content.
-    run(work, key=key, if_taken="that operation was carried out; for a new operation, use another --key")
+    run(
+        work,
+        key=key,
+        if_taken="the first operation with this key was carried out; for a new operation, use another --key",
+    )
 
 
 def _other_states(change: Change, usual: Sequence[TaskState]) -> str:

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
     from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
     from orbit.protocol.http.batch import EarlierTask, TaskSubmitted
     from orbit.protocol.http.causes import TaskCause, TaskCauses
+    from orbit.protocol.http.celery import CeleryCall, CeleryFailure, CeleryHistory
     from orbit.protocol.http.changes import BindSubscription
+    from orbit.protocol.http.due import DueCount, DueTasks
     from orbit.protocol.http.failures import FailureGroup, Failures
     from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
     from orbit.protocol.http.permissions import Permissions
@@ -68,6 +70,7 @@ if TYPE_CHECKING:
         TaskRetryPolicy,
         TaskState,
         TaskSummary,
+        Uncommitted,
     )
     from orbit.protocol.json.values import Secret
     from orbit.protocol.limits import Limits
@@ -149,6 +152,8 @@ else:
             "orbit.protocol.http.acknowledged": "AcknowledgedPage Checkpoint",
             "orbit.protocol.http.batch": "EarlierTask TaskSubmitted",
             "orbit.protocol.http.causes": "TaskCause TaskCauses",
+            "orbit.protocol.http.celery": "CeleryCall CeleryFailure CeleryHistory",
+            "orbit.protocol.http.due": "DueCount DueTasks",
             "orbit.protocol.http.changes": "BindSubscription",
             "orbit.protocol.http.failures": "FailureGroup Failures",
             "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
@@ -162,7 +167,7 @@ else:
             "orbit.protocol.http.tasks": (
                 "Binding CreateSubscription DeliveryPage DeliveryRecord DeliveryState EventType Queue QueueLimits"
                 " QueuePage RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription SubscriptionPage"
-                " Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary"
+                " Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary Uncommitted"
             ),
             "orbit.protocol.json.values": "Secret",
             "orbit.protocol.limits": "Limits",
@@ -215,6 +220,9 @@ __all__ = [
     "Cancelled",
     "Capability",
     "CatchUp",
+    "CeleryCall",
+    "CeleryFailure",
+    "CeleryHistory",
     "Checkpoint",
     "ClientCertificate",
     "ConsumerCounts",
@@ -227,6 +235,8 @@ __all__ = [
     "DeliveryState",
     "Disconnected",
     "Disposition",
+    "DueCount",
+    "DueTasks",
     "DuplicateMessage",
     "EarlierTask",
     "ErrorCode",
@@ -310,6 +320,7 @@ __all__ = [
     "TraceContext",
     "TransportError",
     "Unavailable",
+    "Uncommitted",
     "UnexpectedResult",
     "Welcome",
     "WorkerBackpressure",

@@ -29,6 +29,11 @@ def as_orbit_id(typed: str) -> str | None:
         return None
 
 
+def has_orbit_form(typed: str) -> bool:
+    """Whether an id is written as Orbit prints its own, which one of Celery rarely is."""
+    return as_orbit_id(typed) == typed.lower()
+
+
 async def history_of(client: OrbitClient, celery_id: str) -> CeleryHistory | None:
     """Return None if no task has this id, or if the node is too old to tell. Raises OrbitError. Safe to cancel."""
     try:

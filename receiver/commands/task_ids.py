@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit.sdk.task_ids import NamedTask, as_orbit_id, history_of
+from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable
 from receiver.commands.reading import ask_orbit
 from receiver.commands.run import FAILURE, fail
@@ -20,4 +20,4 @@ async def task_named(typed: str) -> NamedTask:
 
 async def task_to_repair(typed: str) -> str:
     """Return Orbit's id. One in Orbit's own form is taken as it is, because a repair may have to work without Orbit."""
-    return typed.lower() if as_orbit_id(typed) == typed.lower() else (await task_named(typed)).task_id
+    return typed.lower() if has_orbit_form(typed) else (await task_named(typed)).task_id

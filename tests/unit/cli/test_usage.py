@@ -35,7 +35,7 @@ def orbit(*arguments: str, stdin: str | None = None, **settings: str) -> Result:
     [
         ("nothing",),
         ("task", "show"),
-        ("task", "show", "not-an-id"),
+        ("task", "show", ""),
         ("task", "list", "--state", "DONE"),
         ("task", "list", "--limit", "0"),
         ("task", "list", "--causes", "--since", "1h"),

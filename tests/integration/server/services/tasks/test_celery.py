@@ -78,7 +78,8 @@ async def test_both_use_their_indexes(client, credentials, platform_dsn):
 
     async def plan(statement):
         explain = Statement(f"EXPLAIN FORMAT=TREE {statement.text}", statement.names)
-        return str(await pool.read(lambda tx: tx.fetch(explain, values), budget_s=5))
+        given = {name: values[name] for name in statement.names}
+        return str(await pool.read(lambda tx: tx.fetch(explain, given), budget_s=5))
 
     async with LanePool(platform_dsn, 1, name="plans") as pool:
         assert f"Index lookup on {tasks} using ix_tasks_label_id" in await plan(celery.BY_INDEX)
