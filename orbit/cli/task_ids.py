@@ -13,8 +13,8 @@ async def task_named(client: OrbitClient, typed: str) -> NamedTask:
     """Raises Failed if there is no such task. Safe to cancel."""
     if (found := await find_task(client, typed)) is None:
         raise Failed(
-            f"there is no task {printable(typed)} (NOT_FOUND). It may still be in the outbox, or have been removed."
-            " To find every task by Celery's id, Orbit needs release 0.6.0 and its migration"
+            f"there is no task {printable(typed)} (HTTP 404 NOT_FOUND). It may still be in the outbox, or have been"
+            " removed. To find every task by Celery's id, Orbit needs release 0.6.0 and its migration"
         )
     return found
 

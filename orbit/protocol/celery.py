@@ -31,6 +31,8 @@ _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKE
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
 _MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
 _HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
+_REVEALED: Final = re.compile(r"(Can't retry [^\n]{1,500}?\]) args:[(\[].*", re.DOTALL)
+"""Celery writes the real arguments into its MaxRetriesExceededError. They can have several lines."""
 _TEXT_MOST: Final = 2000
 _TRACEBACK_MOST: Final = 16_000
 
@@ -110,7 +112,8 @@ def failure_in_announcement(task_id: str, payload: str) -> CeleryFailure | None:
 def _failure(task_id: str, exception: object, message: object, traceback: object) -> CeleryFailure | None:
     if not (name := _text(exception)):
         return None
-    last_frames = _encodable(traceback)[-_TRACEBACK_MOST:]
+    message = _REVEALED.sub(r"\1", _encodable(message))
+    last_frames = _REVEALED.sub(r"\1", _encodable(traceback))[-_TRACEBACK_MOST:]
     return CeleryFailure(task_id=task_id, exception=name, message=_text(message), traceback=last_frames)
 
 

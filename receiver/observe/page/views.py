@@ -22,6 +22,7 @@ from orbit.protocol.json.values import format_time, parse_id, parse_time
 from orbit.runtime.monitor import Page, plain
 from orbit.sdk.task_ids import history_of
 from orbit.terminal.shell import option
+from receiver.app.definition import App
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.queries import TooLarge
@@ -237,7 +238,18 @@ class Pages:
             raise
 
     def _content(self, template: str, status: HTTPStatus = HTTPStatus.OK, **values: Any) -> Content:
-        return Content(template, {"name": self._facts.settings.consumer_name, "position": position, **values}, status)
+        common = {"name": self._facts.settings.consumer_name, "position": position, "task_names": self._task_names}
+        return Content(template, common | values, status)
+
+    @property
+    def _task_names(self) -> dict[str, str]:
+        """The names of the app's Celery tasks, by their names in Orbit."""
+        app = self._facts.settings.handler
+        if not isinstance(app, App) or app.celery is None:
+            return {}
+        from receiver.celery.messages import name_of  # loads Celery
+
+        return {name_of(name): name for name in list(app.celery.tasks)}
 
 
 def position(event: StoredEvent) -> str:

@@ -16,6 +16,7 @@ from tests.support.platform.reviews import Floor
 from tests.support.platform.rows import rows
 from tests.support.processes.shell import DEADLINE_S, Shell
 from tests.support.wire.worker_client import report
+from tests.unit.sdk.test_client import TASK
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -244,6 +245,7 @@ async def test_what_the_credential_may_not_do_is_said_and_the_rest_is_shown(
 async def test_a_past_that_cannot_be_read_to_its_end_is_an_error(tmp_path: Path, credentials: dict[str, Any]) -> None:
     """Attempts and events are there, and then the platform's database is not."""
     answers = {
+        "f" * 32: (200, TASK),
         "attempts": (200, {"attempts": []}),
         "events": (200, {"events": [{"event_type": "task.submitted"}]}),
         "audit": (503, {"code": "UNAVAILABLE", "message": "try again", "request_id": "f" * 32}),

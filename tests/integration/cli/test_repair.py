@@ -187,7 +187,7 @@ async def test_of_several_ids_those_that_were_retried_or_cannot_be_are_skipped(o
 
 async def test_an_unknown_id_changes_nothing(orbit, floor, node, api):
     done = await orbit("task", "retry", *await failed(floor, KEY_ERROR), "0" * 32)
-    assert (done.code, done.err) == (1, f"error: there is no task {'0' * 32}; nothing was changed\n")
+    assert (done.code, f"nothing was changed, because there is no task {'0' * 32}" in done.err) == (1, True)
     assert not await retries(node, api)
 
 

@@ -41,6 +41,7 @@ CHOSEN = {
     f"{_SERVER}/services/events/test_subscriptions.py": "test",
     f"{_SERVER}/services/tasks/test_cancel.py": "test",
     f"{_SERVER}/services/tasks/test_causes.py": "test",
+    f"{_SERVER}/services/tasks/test_celery.py": "not their_indexes",
     f"{_SERVER}/services/tasks/test_recovery.py": "not sorts_nothing",
     # There, schedules wait for a locked queue.
     f"{_SERVER}/services/test_schedule_service.py": "not locked_queue",

@@ -4,6 +4,8 @@ import json
 
 import msgspec
 import pytest
+from celery import Celery
+from celery.exceptions import MaxRetriesExceededError
 
 from orbit.protocol import celery
 from orbit.protocol.http.celery import CeleryCall
@@ -37,3 +39,15 @@ def test_an_exception_is_bounded_and_keeps_its_last_frame():
     failure = celery.failure_in_result(TASK, json.dumps(details))
     assert failure.traceback.endswith("last")
     assert len(msgspec.json.encode(failure)) < 25_000
+
+
+def test_the_error_for_spent_retries_does_not_reveal_the_arguments():
+    @Celery(set_as_current=False).task(bind=True, max_retries=0, shared=False)
+    def charge(self, card):
+        self.retry()
+
+    charge.push_request(id="order-17", args=["secret"], kwargs={}, called_directly=False, delivery_info={})
+    with pytest.raises(MaxRetriesExceededError, match="secret") as raised:
+        charge.run("secret")
+    details = {"exception": raised.typename, "message": str(raised.value), "traceback": raised.exconly()}
+    assert "secret" not in repr(celery.failure_in_result(TASK, json.dumps(details)))

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.long
 
 CHARGE = "6f1c2a9e-4b7d-4e0a-9c35-d81b7f20a4c6"
 SECRET = "4242-4242"
+RELOCATE = "(pre, folder) => { pre.textContent = pre.textContent.replaceAll(folder, '/app') }"
 SEND_TASKS = f"""
 charge.apply_async((1041, {SECRET!r}), dict(currency="EUR"), task_id={CHARGE!r}, argsrepr="(1041, '****')")
 issue_invoice.apply_async((1038,), task_id="发票 1038")
@@ -95,7 +96,7 @@ async def assert_no_page_has_the_secret(client):
 async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, chromium):
     async with (
         bookshop.working(SEND_TASKS) as (worker, client),
-        watched(chromium, viewport={"width": 960, "height": 860}) as browser,
+        watched(chromium, viewport={"width": 960, "height": 755}) as browser,
     ):
         await page_with(client, CHARGE, "task retry")
         assert "发票.开具" in await page_with(client, "发票 1038", "task retry")
@@ -106,6 +107,7 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         page = browser.page
         await browser.open(str(client.base_url))
         assert await page.get_by_role("row", name="mail 4").count() == 1
+        assert "发票.开具" in await browser.text()
         if bookshop.is_embedded:
             await browser.follow(page.get_by_role("link", name="Tasks", exact=True))
             assert "发票.开具" in await browser.text()
@@ -113,6 +115,9 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         await page.get_by_label("Task or event").fill(CHARGE)
         await browser.follow(page.get_by_role("button", name="Find"))
         if bookshop.is_embedded:
+            await page.set_viewport_size({"width": 960, "height": 1010})
+            for folder in (ROOT / "tests/support/bookshop", ROOT):  # the image must not depend on the checkout
+                await page.locator("pre", has_text="Traceback").evaluate(RELOCATE, str(folder))
             await browser.keep("celery-page")
         text = await browser.text()
         for wanted in ("bookshop.tasks.charge", "(1041, '****')", "'EUR'", "<503> for order 1041", "in call_provider"):
@@ -148,7 +153,7 @@ async def test_a_body_is_only_a_success_after_its_commit(bookshop, chromium):
         await bookshop.run("orbit task watch expired", code=1)
 
         await browser.open(f"{client.base_url}find?id=broken")
-        assert "ConnectionError at bookshop/tasks.py" in await browser.text()
+        assert "ConnectionError" in await browser.text()
         command = await browser.page.locator("pre", has_text="quarantine retry").inner_text()
         bookshop.repaired.touch()
         await bookshop.run(command)

@@ -19,6 +19,7 @@ from receiver.inbox.health import Health
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
 from receiver.observe.tally import Tally
+from receiver.observe.waiting import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.rows import Quarantine
@@ -130,6 +131,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             mistakes=Mistakes(),
             relay=Relay(client, lanes, None, asyncio.Event()),
             draining=asyncio.Event(),
+            count_waiting=lambda: count_waiting(client, None),
         )
         stack.push_async_callback(monitor.close)
         await store.apply(an_event(1))

@@ -37,6 +37,7 @@ from receiver.observe.monitor import Monitor
 from receiver.observe.page.facts import EVENTS
 from receiver.observe.page.views import page as serve
 from receiver.observe.tally import PERIOD_S, Tally
+from receiver.observe.waiting import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import Keeper
 from receiver.quarantine.refusal import Refusal
@@ -110,6 +111,7 @@ class Scene:
                 mistakes=Mistakes(),
                 relay=Relay(client, lanes, None, asyncio.Event()),
                 draining=asyncio.Event(),
+                count_waiting=lambda: count_waiting(client, None),
             )
             stack.push_async_callback(monitor.close)
             access = Access(Address("127.0.0.1", 0), token)

@@ -313,7 +313,7 @@ async def test_control_characters_are_shown_as_text(node: Node, platform_dsn: DS
         page = html.unescape((await api.http.get(f"{url}/find?id={task_id}&text=1")).text)
     assert page.replace("\n", "").isprintable()
     assert json.loads('"' + re.findall("Label file</dt><dd>(.*?)</dd>", page)[0] + '"') == text
-    assert json.loads(re.findall("<pre[^>]*>(.*?)</pre>", page, re.DOTALL)[0]) == {"text": text}
+    assert json.loads(re.findall("Payload</h3>.<pre[^>]*>(.*?)</pre>", page, re.DOTALL)[0]) == {"text": text}
 
 
 async def test_waiting_failures_are_shown_as_such_with_their_cause_as_text(
