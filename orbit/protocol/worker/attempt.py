@@ -28,7 +28,7 @@ RETRY_AFTER_MS_MAX: Final = COUNT_MAX
 """Nearly 25 days: the longest `delay_ms` that consumers accept in an event."""
 
 _PROOF: Final = frozenset({"task_id", "attempt_id", "epoch", "lease_secret"})
-_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms"})
+_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms", "start_next"})
 _NAMED: Final = frozenset({"task_id", "attempt_id", "epoch"})
 _RECEIPT: Final = _NAMED | {"operation", "disposition", "task_state", "task_version", "recorded_at"}
 _RECEIPT_EXTRA: Final = frozenset({"lease_until", "decision", "next_available_at"})
@@ -194,7 +194,8 @@ class Finish:
     """A worker's report: the body of task.finish. `result` is canonical JSON text and does not appear in repr.
 
     FAILED, UNKNOWN and CANCELLED need an error code; SUCCEEDED must not have one. Only FAILED can be `retryable`.
-    Only a retryable report can have `retry_after_ms`: the next attempt waits at least so long.
+    Only a retryable report can have `retry_after_ms`: the next attempt waits at least so long. With `start_next`, the
+    answer can have another task that is already started; see `next_task`.
     """
 
     attempt: Attempt
@@ -203,6 +204,7 @@ class Finish:
     error_code: str | None = None
     retryable: bool = False
     retry_after_ms: int | None = None
+    start_next: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -216,6 +218,7 @@ class Finish:
             error_code=_error_code(outcome, members, path),
             retryable=_retryable(outcome, members, path),
             retry_after_ms=_retry_after_ms(members, path),
+            start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -229,6 +232,8 @@ class Finish:
             body["retryable"] = True
         if self.retry_after_ms is not None:
             body["retry_after_ms"] = self.retry_after_ms
+        if self.start_next:
+            body["start_next"] = True
         return body
 
 

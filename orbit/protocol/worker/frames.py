@@ -25,9 +25,10 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.members import read_flag, read_list, read_object
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import Secret, format_time, parse_counter, parse_id, parse_name, parse_time
-from orbit.protocol.session.vocabulary import Pushed, Request, Vocabulary
+from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
+from orbit.protocol.worker.next_task import ResultWithNext
 
 SUBPROTOCOL: Final = "pulse.worker.v1"
 PATH: Final = "/v1/workers"
@@ -132,7 +133,7 @@ class Welcome:
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
     first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
-    `Finish.retry_after_ms`; older nodes refuse a report that has it.
+    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` says the same of that member.
     """
 
     instance_id: str
@@ -144,6 +145,7 @@ class Welcome:
     drain: bool
     sequence: int | None = None
     retry_after: bool = False
+    start_next: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -151,7 +153,9 @@ class Welcome:
         required = frozenset(
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
-        members = read_object(body, path, required, frozenset({"sequence", "retry_after"}), lenient=lenient)
+        members = read_object(
+            body, path, required, frozenset({"sequence", "retry_after", "start_next"}), lenient=lenient
+        )
         sequence = members.get("sequence")
         return cls(
             instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
@@ -163,6 +167,7 @@ class Welcome:
             drain=read_flag(members["drain"], f"{path}.drain"),
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
             retry_after=read_flag(members.get("retry_after", False), f"{path}.retry_after"),
+            start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -180,6 +185,8 @@ class Welcome:
             body["sequence"] = str(self.sequence)
         if self.retry_after:
             body["retry_after"] = True
+        if self.start_next:
+            body["start_next"] = True
         return body
 
 
@@ -242,7 +249,11 @@ def _check_renewal(attempt: Attempt, result: CommandResult) -> None:
     _check_result(Operation.RENEW, attempt, result)
 
 
-def _check_finish(finish: Finish, result: CommandResult) -> None:
+def _check_finish(finish: Finish, result: CommandResult | ResultWithNext) -> None:
+    if isinstance(result, ResultWithNext):
+        if not finish.start_next:
+            raise InvalidValue("body.next", "needs a report with start_next")
+        result = result.result
     _check_result(Operation.FINISH, finish.attempt, result)
 
 
@@ -273,7 +284,7 @@ VOCABULARY: Final = Vocabulary(
         "worker.resume": Request(Attempt, Lease, _check_lease),
         "task.start": Request(Attempt, CommandResult, _check_start),
         "task.renew": Request(Attempt, CommandResult, _check_renewal),
-        "task.finish": Request(Finish, CommandResult, _check_finish),
+        "task.finish": Request(Finish, Either("next", ResultWithNext, CommandResult), _check_finish),
     },
     pushes={
         "task.assign": Pushed(Assignment, _check_assignment),

@@ -26,6 +26,7 @@ from orbit.sdk.runner.processes.server import ForkServer
 from orbit.sdk.runner.rules import room
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.session.changes import Changes
+from orbit.sdk.worker.lease import StartedTask
 
 HELD_FACTOR: Final = 4
 """The maximum number of attempts for each place. Further assignments are dropped, and their leases end."""
@@ -95,7 +96,14 @@ class Attempts:
         """Set the link, before it runs, and the call that asks Orbit to cancel a task."""
         self._link = link
         self._pipeline = Pipeline(
-            link, self._places, self._slots, self._tally, self._limits, cancel_task=cancel_task, gate=gate
+            link,
+            self._places,
+            self._slots,
+            self._tally,
+            self._limits,
+            cancel_task=cancel_task,
+            take_started=self._take_started,
+            gate=gate,
         )
 
     @property
@@ -160,7 +168,6 @@ class Attempts:
 
     def take(self, assignment: Assignment) -> None:
         """Accept an assigned attempt."""
-        assert self._pipeline is not None, "the link runs after `use`"
         received_at = lease_clock.now()
         lease, attempt = assignment.lease, assignment.attempt
         if attempt.identity in self._live:
@@ -174,16 +181,28 @@ class Attempts:
             return
         assert lease.lease_until is not None, "of an assignment"
         start_by = local_deadline(received_at, lease.lease_until, lease.server_time, self._limits.local_margin_s)
-        live = Live(attempt, start_by, self.changes.notify)
-        execution = Execution(
-            task=assignment.task,
-            handler=self._handlers[Capability.of(assignment.task)],
-            live=live,
+        self._run(self._execution(assignment, start_by))
+
+    def _take_started(self, started: StartedTask, asked_at: float) -> None:
+        """Accept an attempt that takes the place of the one whose report has started it."""
+        self._tally.count(assigned=1)
+        execution = self._execution(started, started.start.lease.ends_at() or asked_at)
+        self._run(replace(execution, started=started.start, start_asked_at=asked_at))
+
+    def _execution(self, given: Assignment | StartedTask, start_by: float) -> Execution:
+        return Execution(
+            task=given.task,
+            handler=self._handlers[Capability.of(given.task)],
+            live=Live(given.attempt, start_by, self.changes.notify),
             start_by=start_by,
             start_id=new_id(),
             finish_id=new_id(),
         )
-        task = asyncio.create_task(self._pipeline.run(execution), name=f"orbit-runner-attempt {attempt.attempt_id}")
+
+    def _run(self, execution: Execution) -> None:
+        assert self._pipeline is not None, "the link runs after `use`"
+        live = execution.live
+        task = asyncio.create_task(self._pipeline.run(execution), name=f"orbit-runner-attempt {live}")
         self._live[live.identity] = live
         self._tasks[task] = live
         task.add_done_callback(self._ended)

@@ -19,7 +19,7 @@ from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.outcome import Report
 from orbit.sdk.runner.rules import NEXT_STAGES, Stage
 from orbit.sdk.session.changes import Changes
-from orbit.sdk.worker.lease import WorkerLease
+from orbit.sdk.worker.lease import WorkerLease, WorkerResult
 
 Identity: TypeAlias = tuple[str, str, int]
 """Task id, attempt id and epoch."""
@@ -149,6 +149,8 @@ class Execution:
     start_id: str
     finish_id: str
     stage: Stage = Stage.RESERVED
+    started: WorkerResult | None = None
+    """The answer to the start, if the report of the task before has asked for it."""
     start_asked_at: float = 0.0
     """When the request began that the platform answered with the start. The first lease counts from then."""
     deadline: float | None = None

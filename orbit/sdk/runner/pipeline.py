@@ -45,7 +45,7 @@ from orbit.sdk.runner.rules import (
 )
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.worker.connection import WorkerConnection
-from orbit.sdk.worker.lease import WorkerResult
+from orbit.sdk.worker.lease import StartedTask, WorkerResult
 
 CancelTask: TypeAlias = Callable[[str], Awaitable[object]]
 
@@ -82,8 +82,11 @@ class Pipeline:
         limits: Limits,
         *,
         cancel_task: CancelTask,
+        take_started: Callable[[StartedTask, float], None],
         gate: Gate | None = None,
     ) -> None:
+        """`take_started` gets a task that a report has started, and the time at which that was sent."""
+        self._take_started = take_started
         self._gate = gate
         self._cancel_task = cancel_task
         self._link = link
@@ -98,7 +101,7 @@ class Pipeline:
         inside = False
         try:
             execution = await self._reserve(execution)
-            inside = execution.stage is not Stage.OVER
+            inside = execution.stage is Stage.STARTING
             execution = await self._start(execution)
             if execution.stage is Stage.RUNNING:
                 # Renewals have their own task, so that nothing else can delay them.
@@ -125,6 +128,9 @@ class Pipeline:
         live = execution.live
         if await self._places.enter(lambda: self._places.closed or live.over or live.asked, execution.start_by):
             return execution.to(Stage.STARTING)
+        if execution.started is not None:  # without a report, nobody would know that it has had no effect
+            live.stop(StopReason.SHUTDOWN)
+            return self._started(execution.to(Stage.STARTING), execution.started, execution.start_asked_at)
         self._tally.count(dropped=1)
         return execution.to(Stage.OVER)
 
@@ -132,6 +138,8 @@ class Pipeline:
         """Ask for permission to run, always with the same message id. The handler only runs after a confirmation."""
         if execution.stage is not Stage.STARTING:
             return execution
+        if execution.started is not None:
+            return self._started(execution, execution.started, execution.start_asked_at)
         live = execution.live
         called_at = 0.0
 
@@ -152,6 +160,11 @@ class Pipeline:
             _log.info("attempt %s: not started: %s", live.attempt.attempt_id, error)
             self._tally.count(dropped=1)
             return execution.to(Stage.OVER)
+        return self._started(execution, started, called_at)
+
+    def _started(self, execution: Execution, started: WorkerResult, called_at: float) -> Execution:
+        """Follow the answer to the start."""
+        live = execution.live
         self._tally.count(started=1)
         live.granted(started.lease)
         deadline = started.lease.ends_at()
@@ -331,10 +344,18 @@ class Pipeline:
             error_code=report.error_code,
             retryable=report.retryable,
             retry_after_ms=report.retry_after_ms,
+            # A handler without an outcome still has its place.
+            start_next=not (execution.unheard or self._places.draining or self._places.closed),
         )
-        return await self._link.ask(
-            Asked.FINISH, lambda connection: connection.finish(execution.finish_id, finish), give_up=lambda _: False
-        )
+
+        async def send(connection: WorkerConnection) -> WorkerResult:
+            called_at = lease_clock.now()
+            answer = await connection.finish(execution.finish_id, finish)
+            if answer.next is not None:
+                self._take_started(answer.next, called_at)
+            return answer
+
+        return await self._link.ask(Asked.FINISH, send, give_up=lambda _: False)
 
     async def _linger(self, execution: Execution) -> Execution:
         """Wait for a handler that continues after its attempt was reported. Report its outcome as evidence."""

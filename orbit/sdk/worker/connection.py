@@ -229,8 +229,10 @@ class WorkerConnection:
         text. Otherwise, this raises InvalidRequest, and nothing is sent.
 
         `report.retry_after_ms` is left out if the node is too old to know it, with one warning for each connection. It
-        is still the same report, so it can be repeated at any node.
+        is still the same report, so it can be repeated at any node. `report.start_next` is left out in the same way.
         """
+        if report.start_next and not self.welcome.start_next:
+            report = replace(report, start_next=False)
         if report.retry_after_ms is not None and not self.welcome.retry_after:
             report = replace(report, retry_after_ms=None)
             if not self._warned_of_floor:

@@ -10,7 +10,9 @@ from dataclasses import dataclass, field, fields
 from typing import Final
 
 from orbit.protocol.session.grant import local_deadline
-from orbit.protocol.worker.attempt import AttemptState, CommandResult, Disposition, Lease, Receipt
+from orbit.protocol.worker.assignment import AssignedTask
+from orbit.protocol.worker.attempt import Attempt, AttemptState, CommandResult, Disposition, Lease, Receipt
+from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.runtime import lease_clock
 
 _SHARED: Final = tuple(one.name for one in fields(Lease))
@@ -56,6 +58,17 @@ class WorkerResult:
     disposition: Disposition
     receipt: Receipt
     lease: WorkerLease
+    next: StartedTask | None = None
+    """The task that a report with `start_next` has started, if any."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartedTask:
+    """An assignment together with the answer to its start."""
+
+    task: AssignedTask
+    attempt: Attempt
+    start: WorkerResult
 
 
 def confirmed(lease: Lease, called_at: float, margin_s: float) -> WorkerLease:
@@ -67,10 +80,16 @@ def confirmed(lease: Lease, called_at: float, margin_s: float) -> WorkerLease:
     return own
 
 
-def confirmed_result(result: CommandResult, called_at: float, margin_s: float) -> WorkerResult:
+def confirmed_result(result: CommandResult | ResultWithNext, called_at: float, margin_s: float) -> WorkerResult:
     """Return the answer to a command, with the deadline of its lease. See `confirmed`."""
+    started = None
+    if isinstance(result, ResultWithNext):
+        start = confirmed_result(result.next.start, called_at, margin_s)
+        started = StartedTask(task=result.next.task, attempt=result.next.attempt, start=start)
+        result = result.result
     return WorkerResult(
         disposition=result.disposition,
         receipt=result.receipt,
         lease=confirmed(result.lease, called_at, margin_s),
+        next=started,
     )

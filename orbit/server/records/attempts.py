@@ -125,6 +125,24 @@ RECEIPT_OF_REPORT: Final = compile_statement(
     .order_by(func.json_value(worker_receipts.c.receipt, literal_column("'$.disposition'")))
     .limit(literal_column("1"))
 )
+_STARTED: Final = (
+    *_STANDING,
+    _T.handler_version,
+    _T.payload_version,
+    _T.payload,
+    _T.priority,
+    _A.concurrency_token,
+    _R.receipt,
+)
+STARTED_COLUMNS: Final = tuple(column.key for column in _STARTED)
+STARTED: Final = compile_statement(
+    select(*_STARTED)
+    .select_from(worker_receipts)
+    .join(attempts, _A.attempt_id == _R.attempt_id)
+    .join(tasks, _T.task_id == _A.task_id)
+    .where(_R.instance_id == bindparam("instance_id"), _R.message_id == bindparam("message_id"))
+)
+"""The receipt of a start, with all that a worker needs to run its task."""
 INSERT_RECEIPTS: Final = InsertRows(
     worker_receipts,
     ("instance_id", "attempt_id", "message_id", "content_sha256", "report_sha256", "receipt"),
@@ -147,6 +165,8 @@ INSERT_ATTEMPTS: Final = InsertRows(
         "lease_secret_sha256",
         "node",
         "leased_at",
+        "started_at",
+        "timeout_at",
         "lease_until",
         "concurrency_key",
         "concurrency_token",

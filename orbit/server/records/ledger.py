@@ -208,8 +208,8 @@ class Ledger:
         self._woken: set[str] = set()
         wake.after(tx, self._woken)
         self._offer = offer
-        self._created: dict[str, TaskRow] = {}
-        """The rows of new tasks. They are written before COMMIT, as they are then."""
+        self._unwritten: dict[str, TaskRow] = {}
+        """The rows of new tasks, and the changes of others. They are written before COMMIT, as they are then."""
         self.batch = Batch(tx)
         self.now = now
         self.concurrency_limit = limits[0]
@@ -310,8 +310,8 @@ class Ledger:
             "updated_at": self.now,
             "completed_at": None,
         }
-        self._created[task.task_id] = dict(row)
-        self.batch.add(_INSERT_TASKS, self._created[task.task_id])
+        self._unwritten[task.task_id] = dict(row)
+        self.batch.add(_INSERT_TASKS, self._unwritten[task.task_id])
         self._tell(row, self.now, change, task.event_id)
         return row
 
@@ -319,7 +319,7 @@ class Ledger:
         """Write the next version of a task, and return its new row.
 
         `task` must be a locked row with at least the columns in `NEEDED`, for example from `lock_task`, or the row of a
-        task that this ledger has created.
+        task that this ledger has created or changed.
         """
         at = self.at(task)
         changed: TaskRow = {
@@ -340,11 +340,12 @@ class Ledger:
             self._wake.later(queue_key(self.queue_id), (change.available_at - self.now).total_seconds())
         if change.cancel_requested:
             changed["cancel_requested_at"] = at
-        if task["task_id"] in self._created:
-            self._created[task["task_id"]].update(changed)
+        if task["task_id"] in self._unwritten:
+            self._unwritten[task["task_id"]].update(changed)
         else:
             changed |= await missing_columns(self._tx, task)
-            self.batch.add(_UPDATE_TASKS, {"task_id": task["task_id"], "was": task["version"], **changed})
+            self._unwritten[task["task_id"]] = {"task_id": task["task_id"], "was": task["version"], **changed}
+            self.batch.add(_UPDATE_TASKS, self._unwritten[task["task_id"]])
         row = task | changed
         row["effect_uncertain"] = bool(row["effect_uncertain"])
         self._tell(row, at, change, new_id())

@@ -57,7 +57,16 @@ class Permit:
     token: int | None = None
 
 
-async def lease(ledger: Ledger, platform: Platform, session: Session, row: TaskRow, permit: Permit) -> Assignment:
+@dataclass(frozen=True, slots=True)
+class Leased:
+    """A new attempt. Its row is inserted before COMMIT, as it is then."""
+
+    assignment: Assignment
+    task_row: TaskRow = field(repr=False)
+    attempt_row: dict[str, Any] = field(repr=False)
+
+
+async def lease(ledger: Ledger, platform: Platform, session: Session, row: TaskRow, permit: Permit) -> Leased:
     """Create an attempt for a locked task, in the caller's transaction."""
     lease_until = authority.reserve(
         ledger.at(row),
@@ -66,25 +75,25 @@ async def lease(ledger: Ledger, platform: Platform, session: Session, row: TaskR
         latest_start_at=row["latest_start_at"],
     )
     task = await ledger.write(row, decide.claim(permit.attempt_id))
-    ledger.batch.add(
-        INSERT_ATTEMPTS,
-        {
-            "attempt_id": permit.attempt_id,
-            "task_id": task["task_id"],
-            "queue_id": session.queue_id,
-            "instance_id": session.instance_id,
-            "epoch": task["attempt_count"],
-            "state": AttemptState.LEASED.value,
-            "lease_secret_sha256": session.lease_secret(permit.attempt_id).digest(),
-            "node": platform.node,
-            "leased_at": task["updated_at"],
-            "lease_until": lease_until,
-            "concurrency_key": task["concurrency_key"],
-            "concurrency_token": permit.token,
-        },
-    )
+    attempt = {
+        "attempt_id": permit.attempt_id,
+        "task_id": task["task_id"],
+        "queue_id": session.queue_id,
+        "instance_id": session.instance_id,
+        "epoch": task["attempt_count"],
+        "state": AttemptState.LEASED.value,
+        "lease_secret_sha256": session.lease_secret(permit.attempt_id).digest(),
+        "node": platform.node,
+        "leased_at": task["updated_at"],
+        "started_at": None,
+        "timeout_at": None,
+        "lease_until": lease_until,
+        "concurrency_key": task["concurrency_key"],
+        "concurrency_token": permit.token,
+    }
+    ledger.batch.add(INSERT_ATTEMPTS, attempt)
     held = {"attempt_id": permit.attempt_id, "lease_until": lease_until, "concurrency_token": permit.token}
-    return assignment_of(session, task | held | {"now": task["updated_at"]})
+    return Leased(assignment_of(session, task | held | {"now": task["updated_at"]}), task, attempt)
 
 
 async def again(platform: Platform, session: Session, attempt_ids: Collection[str]) -> list[Assignment]:

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import NotCommitted
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
+from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.server.records import attempts as sql
-from orbit.server.services.workers import endings, ruling
+from orbit.server.services.workers import endings, leases, ruling
 from orbit.server.services.workers.commands import command_of, finish_of
 from orbit.server.services.workers.ruling import Asked
 
@@ -47,8 +48,10 @@ async def renew(platform: Platform, session: Session, message_id: str, attempt: 
     return await _rule(platform, Asked(platform, session, command))
 
 
-async def finish(platform: Platform, session: Session, message_id: str, report: Finish) -> CommandResult:
-    """Record the outcome that a worker reports.
+async def finish(
+    platform: Platform, session: Session, message_id: str, report: Finish, *, claims: bool = True
+) -> CommandResult | ResultWithNext:
+    """Record the outcome that a worker reports. Without `claims`, `start_next` only finds an earlier start.
 
     If the attempt is active, the report ends it and changes the task (APPLIED). Otherwise, the report is only stored as
     evidence (EVIDENCE_ONLY). The same report with another message id gets the receipt of the report that was applied,
@@ -58,7 +61,7 @@ async def finish(platform: Platform, session: Session, message_id: str, report: 
     IDEMPOTENCY_CONFLICT, STATE_CONFLICT for CANCELLED when nobody asked for it; and the errors of `GroupCommit.run`.
     """
     command = await finish_of(session.instance_id, message_id, report, platform.limits)
-    return await _rule(platform, Asked(platform, session, command, report))
+    return await _in_group(platform, Asked(platform, session, command, report, claims=claims and report.start_next))
 
 
 async def resume(platform: Platform, session: Session, attempt: Attempt) -> Lease:
@@ -70,12 +73,18 @@ async def resume(platform: Platform, session: Session, attempt: Attempt) -> Leas
     async def work(tx: Transaction) -> Lease:
         found = await tx.fetch_one(sql.READ, {"task_id": attempt.task_id, "attempt_id": attempt.attempt_id})
         row = ruling.proved(session, attempt, None if found is None else endings.row_of(found))
-        return ruling.lease_of(row)
+        return leases.lease_of(row)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
 async def _rule(platform: Platform, asked: Asked) -> CommandResult:
+    result = await _in_group(platform, asked)
+    assert isinstance(result, CommandResult), "only a report starts another task"
+    return result
+
+
+async def _in_group(platform: Platform, asked: Asked) -> CommandResult | ResultWithNext:
     command = asked.command
     size = 0 if asked.report is None or asked.report.result is None else len(asked.report.result)
     # A renewal only locks the attempt, not the task.
@@ -100,5 +109,5 @@ async def _rule(platform: Platform, asked: Asked) -> CommandResult:
             asked = replace(asked, known=True)
         else:
             break
-    assert isinstance(result, CommandResult), "the verdict for a command"
+    assert isinstance(result, CommandResult | ResultWithNext), "the verdict for a command"
     return result

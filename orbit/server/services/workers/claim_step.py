@@ -20,7 +20,7 @@ from orbit.server.decide import dispatch
 from orbit.server.records import attempts as attempt_sql
 from orbit.server.records import claims as sql
 from orbit.server.records import instances as instance_sql
-from orbit.server.services.workers import candidates
+from orbit.server.services.workers import candidates, next_tasks
 from orbit.server.services.workers.assignments import Claimed, Next, Permit, lease
 from orbit.server.services.workers.search import Search
 from orbit.server.services.workers.situation import situation_of
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
+    from orbit.protocol.worker.next_task import NextTask
     from orbit.server.decide.backlog import Backlog, Overview
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
@@ -44,12 +45,24 @@ SPARE: Final = 2
 
 @dataclass(slots=True)
 class Claim:
-    """A session whose instance is locked, and its candidates. `rows` has those that were locked for it."""
+    """A session whose instance is locked, and its candidates. `rows` has those that were locked for it.
+
+    `reports` has the message ids of those that may each start a task, and `started` gets these tasks. With
+    `only_reports`, no further one is assigned.
+    """
 
     session: Session
     situation: Situation
     found: Candidates
     rows: list[TaskRow] = field(default_factory=list)
+    reports: Sequence[str] = ()
+    only_reports: bool = False
+    started: dict[str, NextTask] = field(default_factory=dict)
+
+    @property
+    def room(self) -> int:
+        """How many tasks it can take."""
+        return min(self.situation.room, len(self.reports)) if self.only_reports else self.situation.room
 
 
 class Inquiry:
@@ -103,23 +116,39 @@ class Inquiry:
 
 async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Sequence[Claim]) -> list[Claimed]:
     """Assign tasks for each claim, at most `Situation.room` and `Limits.claim_batch`."""
-    batches = [min(one.situation.room, platform.limits.claim_batch) for one in claims]
+    batches = [min(one.room, platform.limits.claim_batch) for one in claims]
     rooms = [await _within_limits(tx, ledger, batch) for batch in batches]
     await _lock(tx, ledger.queue_id, claims, rooms)
     results = []
     for one, batch, room in zip(claims, batches, rooms, strict=True):
         permitted = await _permitted(tx, ledger.queue_id, one.rows)
-        given = [await lease(ledger, platform, one.session, row, permit) for row, permit in permitted]
+        given = await _lease_and_start(platform, ledger, one, permitted)
         if (overview := one.session.backlog.overview) is not None:
             tx.when_over(partial(_move_on, overview, [row["task_id"] for row, _ in permitted]))
         then = Next.LATER
         missed = one.session.contention.missed = one.found.cut and len(one.rows) < room
-        if missed or (given and (len(one.found.task_ids) > batch or not one.found.whole)):
+        if missed or (permitted and (len(one.found.task_ids) > batch or not one.found.whole)):
             then = Next.AT_ONCE
-        elif room and one.found.task_ids and not given:
+        elif room and one.found.task_ids and not permitted:
             then = Next.SOON
         results.append(Claimed(given or (), then, full=batch == 0))
     return results
+
+
+async def _lease_and_start(
+    platform: Platform, ledger: Ledger, claim: Claim, permitted: Sequence[tuple[TaskRow, Permit]]
+) -> list[Assignment]:
+    """Start the first tasks for the claim's reports, and return the assignments of the others."""
+    assigned = []
+    reports = iter(claim.reports)
+    for row, permit in permitted:
+        leased = await lease(ledger, platform, claim.session, row, permit)
+        report_id = next(reports, None)
+        if report_id and (started := await next_tasks.start(ledger, platform.limits, claim.session, leased, report_id)):
+            claim.started[report_id] = started
+        else:
+            assigned.append(leased.assignment)
+    return assigned
 
 
 def _move_on(overview: Overview, task_ids: Sequence[str], stage: Stage) -> None:
@@ -151,7 +180,8 @@ async def hand_off(
     in_time = task["available_at"] <= ledger.now < (task["latest_start_at"] or task["deadline_at"])
     if next_one and in_time and waiter.available:
         # The lease of a new task sends no statement, so the session is still available after it.
-        waiter.take(tx, await lease(ledger, platform, waiter.who, task, Permit()))
+        leased = await lease(ledger, platform, waiter.who, task, Permit())
+        waiter.take(tx, leased.assignment)
     else:
         ledger.wake_queue()
 

@@ -69,8 +69,8 @@ def _examined(instance_id: str, message_id: str, report: Finish, limits: Limits)
     if report.retryable:
         # Only include this member if it is true, so that old digests from before this member stay valid.
         said["retryable"] = True
-    # `retry_after_ms` is no part of the digests. A worker leaves it out for an older node, and the report must be the
-    # same one if it is repeated at another node.
+    # `retry_after_ms` and `start_next` are no part of the digests. A worker leaves them out for an older node, and the
+    # report must be the same one if it is repeated at another node.
     named = _named(Operation.FINISH, report.attempt)
     return Command(instance_id, Operation.FINISH, message_id, report.attempt, _digest(named | said), _digest(said))
 
@@ -107,7 +107,7 @@ class Known:
         content_sha256, text = found
         if content_sha256 != command.content_sha256:
             raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the message id was already used with other content")
-        return _parsed(text)
+        return parsed_receipt(text)
 
 
 def receipts_of(commands: Sequence[Command]) -> tuple[Statement, dict[str, list[str]]]:
@@ -125,7 +125,7 @@ async def reported(tx: Transaction, command: Command) -> Receipt | None:
         sql.RECEIPT_OF_REPORT,
         {"attempt_id": command.attempt.attempt_id, "report_sha256": command.report_sha256},
     )
-    return None if found is None else _parsed(found[0])
+    return None if found is None else parsed_receipt(found[0])
 
 
 def record(batch: Batch, command: Command, receipt: Receipt) -> None:
@@ -147,7 +147,8 @@ def record(batch: Batch, command: Command, receipt: Receipt) -> None:
     )
 
 
-def _parsed(text: str) -> Receipt:
+def parsed_receipt(text: str) -> Receipt:
+    """Read a stored receipt."""
     data = text.encode()
     return Receipt.parse(strict.parse(data, max_bytes=len(data)))
 

@@ -8,7 +8,7 @@ receipt only describes the past and gives no permission.
 In a group of several commands, attempts that another transaction has locked are skipped. Commands that need additional
 statements are skipped too. All of these run again alone (ALONE). So no command waits for the lock of another one.
 
-The same transaction can also assign new tasks to workers (`claim_step`).
+The same transaction can also assign new tasks to workers (`claim_step`), and start them (`next_tasks`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from orbit.mysql.group_commit import ALONE, GoesAlone
@@ -28,21 +28,20 @@ from orbit.protocol.worker.attempt import (
     CommandResult,
     Disposition,
     Finish,
-    Lease,
     Receipt,
 )
+from orbit.protocol.worker.next_task import NextTask, ResultWithNext
 from orbit.server.decide import attempt as decide
 from orbit.server.decide import authority
-from orbit.server.decide import task as decide_task
-from orbit.server.decide.authority import Standing
 from orbit.server.decide.dispatch import window_start
 from orbit.server.records import attempts as sql
 from orbit.server.records.ledger import Ledger
 from orbit.server.services.offers import open_ledger
-from orbit.server.services.workers import claim_step, endings, instances
+from orbit.server.services.workers import claim_step, endings, instances, leases, next_tasks
 from orbit.server.services.workers.assignments import Claimed
 from orbit.server.services.workers.commands import Command, Known, receipt_of, receipts_of, record, reported
 from orbit.server.services.workers.endings import Record, Row
+from orbit.server.services.workers.leases import result_of, standing_of
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
@@ -65,7 +64,8 @@ class Scope:
 class Asked:
     """One command of one session at a node. Only a finish has a `report`.
 
-    `known` is true if the message's id was already recorded, so that its receipt must be found.
+    `known` is true if the message's id was already recorded, so that its receipt must be found. With `claims`, a
+    report that counts also starts the next task.
     """
 
     platform: Platform
@@ -73,6 +73,7 @@ class Asked:
     command: Command
     report: Finish | None = None
     known: bool = False
+    claims: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -83,7 +84,7 @@ class ClaimRequest:
     session: Session
 
 
-Verdict: TypeAlias = CommandResult | Claimed | ApiError | GoesAlone
+Verdict: TypeAlias = CommandResult | ResultWithNext | Claimed | ApiError | GoesAlone
 
 
 async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimRequest]) -> list[Verdict]:
@@ -92,8 +93,8 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     Return a verdict for each, in order.
     """
     asked = [one for one in group if isinstance(one, Asked)]
-    wanted = {one.session.instance_id: one for one in group if isinstance(one, ClaimRequest)}
-    sessions = [one.session for one in wanted.values()]
+    claiming = [one for one in group if isinstance(one, ClaimRequest) or one.claims]
+    sessions = list({id(one.session): one.session for one in claiming}.values())
     platform, several = group[0].platform, len(group) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
     most = sum(min(one.capacity_max, scope.limits.claim_batch) for one in sessions)
@@ -112,15 +113,20 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
         receipts = Known.of_rows(await tx.fetch(*receipts_of([one.command for one in repeated])))
     hearing = _Hearing(rows, receipts, several)
     refused = await _refuse_starts(tx, ledger, scope, hearing, asked)
+    counted: list[Asked] = []
 
     async def decided(one: Asked, row: Row) -> Receipt | GoesAlone:
         if one in refused:
             raise ApiError(ErrorCode.RATE_LIMITED, "the queue's limit of starts in this time window is reached")
         if one.report is None:
-            return await _start(ledger, scope.limits, one.command, row)
-        if _standing(row).may_report:
+            changed, started = await leases.start(ledger, scope.limits, one.command, row)
+            endings.change_attempt(ledger, row, changed)
+            return started
+        if standing_of(row).may_report:
             # The same report may already be stored as evidence from before the start. It counts now all the same.
-            return await _finish(tx, ledger, one.command, row, one.report)
+            finished = await _finish(tx, ledger, one.command, row, one.report)
+            counted.append(one)
+            return finished
         if several:
             return ALONE
         receipt = await reported(tx, one.command)
@@ -129,12 +135,43 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[Asked | ClaimReque
     verdicts: dict[Asked | ClaimRequest, Verdict] = {}
     for one in asked:
         verdicts[one] = await _verdict(hearing, one, decided, ledger.batch)
+        if one.report and one.report.start_next and one not in counted and isinstance(verdicts[one], CommandResult):
+            earlier = await next_tasks.started_by(tx, one.session, one.command.message_id)
+            verdicts[one] = _with_next(verdicts[one], earlier)
     started = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.RUNNING]
     ended = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.ENDED]
     claims = await inquiry.eligible(tx, answers[: len(searches)], started=started, ended=ended)
-    for claim, claimed in zip(claims, await claim_step.assign(platform, tx, ledger, claims), strict=True):
-        verdicts[wanted[claim.session.instance_id]] = claimed
+    entitled = [one for one in claiming if isinstance(one, ClaimRequest) or one in counted]
+    await _claim(tx, ledger, claims, entitled, verdicts)
     return [verdicts.get(one, ALONE) for one in group]
+
+
+async def _claim(
+    tx: Transaction,
+    ledger: Ledger,
+    claims: Sequence[claim_step.Claim],
+    entitled: Sequence[Asked | ClaimRequest],
+    verdicts: dict[Asked | ClaimRequest, Verdict],
+) -> None:
+    """Assign tasks for these requests, start one for each of these reports, and put them into their verdicts."""
+    if not entitled:
+        return
+    owners = [[one for one in entitled if one.session is claim.session] for claim in claims]
+    for claim, own in zip(claims, owners, strict=True):
+        claim.reports = [one.command.message_id for one in own if isinstance(one, Asked)]
+        claim.only_reports = len(claim.reports) == len(own)
+    results = await claim_step.assign(entitled[0].platform, tx, ledger, claims)
+    for claim, own, claimed in zip(claims, owners, results, strict=True):
+        for one in own:
+            if isinstance(one, ClaimRequest):
+                verdicts[one] = claimed
+            else:
+                verdicts[one] = _with_next(verdicts[one], claim.started.get(one.command.message_id))
+
+
+def _with_next(result: Verdict, next_task: NextTask | None) -> Verdict:
+    assert isinstance(result, CommandResult), "the verdict for a report that was accepted"
+    return result if next_task is None else ResultWithNext(result=result, next=next_task)
 
 
 async def renew(tx: Transaction, scope: Scope, asked: Sequence[Asked]) -> list[Verdict]:
@@ -147,7 +184,7 @@ async def renew(tx: Transaction, scope: Scope, asked: Sequence[Asked]) -> list[V
     batch = Batch(tx)
 
     async def decided(one: Asked, row: Row) -> Receipt:
-        grant = authority.renew(_standing(row), scope.limits.task_lease_s)
+        grant = authority.renew(standing_of(row), scope.limits.task_lease_s)
         batch.add(sql.RENEW_ATTEMPTS, {"attempt_id": row["attempt_id"], "lease_until": grant.lease_until})
         row["lease_until"] = grant.lease_until
         return receipt_of(one.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
@@ -200,7 +237,7 @@ def _may_be_repeated(one: Asked, rows: Mapping[str, Row]) -> bool:
     row = rows.get(one.command.attempt.attempt_id)
     if row is None or one.known:
         return one.known
-    return row["attempt_state"] != AttemptState.LEASED if one.report is None else not _standing(row).may_report
+    return row["attempt_state"] != AttemptState.LEASED if one.report is None else not standing_of(row).may_report
 
 
 async def _verdict(
@@ -216,7 +253,7 @@ async def _verdict(
             return ALONE
         receipt = hearing.receipts.of(one.command)
         if receipt is not None:
-            return _result(receipt, row)
+            return result_of(receipt, row)
         made = await decide(one, row)
     except ApiError as refused:
         return refused
@@ -224,7 +261,7 @@ async def _verdict(
         return ALONE
     # Store a receipt for this message id too.
     record(batch, one.command, made)
-    return _result(made, row)
+    return result_of(made, row)
 
 
 def proved(session: Session, attempt: Attempt, row: Row | None) -> Row:
@@ -237,19 +274,6 @@ def proved(session: Session, attempt: Attempt, row: Row | None) -> Row:
     if row["revision"] != session.revision:
         raise instances.fenced()
     return row
-
-
-def _standing(row: Row) -> Standing:
-    return Standing(
-        now=row["now"],
-        state=AttemptState(row["attempt_state"]),
-        newest=row["epoch"] == row["attempt_count"],
-        lease_until=row["lease_until"],
-        timeout_at=row["timeout_at"],
-        deadline_at=row["deadline_at"],
-        latest_start_at=row["latest_start_at"],
-        cancel_requested=row["cancel_requested_at"] is not None,
-    )
 
 
 async def _refuse_starts(
@@ -288,25 +312,11 @@ def _may_start(hearing: _Hearing, one: Asked, limits: Limits) -> datetime | None
         row = hearing.row_of(one)
         if row is ALONE or hearing.receipts.of(one.command) is not None:
             return None
-        authority.start(_standing(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
+        authority.start(standing_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
     except ApiError:
         return None
     at: datetime = row["now"]
     return at
-
-
-async def _start(ledger: Ledger, limits: Limits, command: Command, row: Row) -> Receipt:
-    grant = authority.start(_standing(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
-    task = await ledger.write(row, decide_task.start(command.attempt.attempt_id))
-    started = {
-        "attempt_state": AttemptState.RUNNING.value,
-        "started_at": task["updated_at"],
-        "timeout_at": grant.timeout_at,
-        "lease_until": grant.lease_until,
-    }
-    endings.change_attempt(ledger, row, started)
-    row |= task | started | {"task_state": task["state"]}
-    return receipt_of(command, row, recorded_at=task["updated_at"], lease_until=grant.lease_until)
 
 
 async def _finish(tx: Transaction, ledger: Ledger, command: Command, row: Row, report: Finish) -> Receipt:
@@ -357,24 +367,3 @@ async def _keep(tx: Transaction, command: Command, row: Row, report: Finish, mos
         },
     )
     return receipt_of(command, row, recorded_at=row["now"], disposition=Disposition.EVIDENCE_ONLY)
-
-
-def _result(receipt: Receipt, row: Row) -> CommandResult:
-    return CommandResult(disposition=receipt.disposition, receipt=receipt, lease=lease_of(row))
-
-
-def lease_of(row: Row) -> Lease:
-    """Return the current lease of an attempt from its row."""
-    standing = _standing(row)
-    ended = standing.state is AttemptState.ENDED
-    asked_at = row["cancel_requested_at"]
-    return Lease(
-        task_id=row["task_id"],
-        attempt_id=row["attempt_id"],
-        epoch=row["epoch"],
-        state=standing.state,
-        active=standing.active,
-        server_time=standing.now.replace(tzinfo=UTC),
-        lease_until=None if ended else standing.lease_until.replace(tzinfo=UTC),
-        cancel_requested_at=None if ended or asked_at is None else asked_at.replace(tzinfo=UTC),
-    )

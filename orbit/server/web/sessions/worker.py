@@ -19,6 +19,7 @@ from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.worker.attempt import Attempt, AttemptState, Finish
 from orbit.protocol.worker.frames import Capacity
+from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.runtime.logs import get_logger
 from orbit.server.handoff import Waiter
 from orbit.server.services.workers import assignments, attempts, claim, instances
@@ -127,12 +128,31 @@ class Worker:
             case "task.renew", Attempt() as attempt:
                 await reply(await attempts.renew(self._platform, self._session, request.message_id, attempt))
             case "task.finish", Finish() as report:
-                with self._changing(report.attempt, self._ending):
-                    result = await attempts.finish(self._platform, self._session, request.message_id, report)
-                    self._carry(result.lease)
-                await reply(result)
+                await self._finish(request.message_id, report, reply)
             case _:
                 raise TypeError("the vocabulary has a request that is not implemented")
+
+    async def _finish(self, message_id: str, report: Finish, reply: Reply) -> None:
+        # A pusher that rests has found no task, so a search would only delay the report.
+        may_find = (self._full or self._pushing.locked()) and not self._platform.draining.is_set()
+        needs_own_claim = self._session.key_walk.keys_wait or (self._carried is not None and self._carried.limited)
+        claims = report.start_next and may_find and not needs_own_claim
+        # A report that claims leaves no room for the pusher to fill.
+        with self._changing(report.attempt, set() if claims else self._ending):
+            answer = await attempts.finish(self._platform, self._session, message_id, report, claims=claims)
+            result = answer.result if isinstance(answer, ResultWithNext) else answer
+            self._carry(result.lease)
+            if isinstance(answer, ResultWithNext):
+                self._carry(answer.next.start.lease)
+        if isinstance(answer, ResultWithNext):
+            try:
+                await check_spliced(answer.next.task.payload, "body.next.task.payload", self._platform.limits)
+                await reply(answer)
+            except InvalidValue as error:  # as in `_send`
+                _log.error("task cannot be sent", task_id=answer.next.task.task_id, reason=str(error))
+            else:
+                return
+        await reply(result)
 
     async def push_all(self, push: Push) -> None:
         """Push cancellations, and assign tasks while the worker has capacity. Raises ApiError SESSION_FENCED."""
@@ -228,7 +248,7 @@ class Worker:
         self._started.clear()
         self._ended.clear()
         situation = await situations.look(self._platform, self._session, after_claims=self._unconfirmed)
-        situation = situation.after(started=self._started, ended=self._ended)
+        situation = self._since_look(situation)
         if not self._confirmed:
             return None
         await self._cancel(situation, push)
@@ -240,7 +260,7 @@ class Worker:
             for assignment in (await assignments.again(self._platform, self._session, lost))[:room]:
                 await self._assign(assignment)
         self._unconfirmed = False
-        self._carried = situation.after(started=self._started, ended=self._ended)
+        self._carried = self._since_look(situation)
         return self._carried
 
     def _carry(self, lease: Lease) -> None:
@@ -251,7 +271,11 @@ class Worker:
         elif lease.state is AttemptState.ENDED:
             self._ended.add(lease.attempt_id)
         if self._carried is not None:
-            self._carried = self._carried.after(started=self._started, ended=self._ended)
+            self._carried = self._since_look(self._carried)
+
+    def _since_look(self, situation: Situation) -> Situation:
+        """An attempt that a report has started is also a new one."""
+        return situation.after(claimed=self._started, started=self._started, ended=self._ended)
 
     @contextmanager
     def _changing(self, attempt: Attempt, changing: set[str]) -> Iterator[None]:
