@@ -18,8 +18,14 @@ from tests.support.celery_compared.notes import FOLDER
 from tests.support.celery_compared.observe import left_by, without_ids
 from tests.support.celery_compared.workers import APP, WITH_DJANGO, worker
 
-# Any worker's child can get the task that announces a revocation, and that would change the count.
-BEFORE_THE_OTHERS = {"max_tasks_per_child"}
+BEFORE_THE_OTHERS = {
+    # Any worker's child can get the task that announces a revocation, and that would change the count.
+    "max_tasks_per_child",
+    # Orbit raises the priority of a task that waits, so this worker must not wait for the starts of others.
+    "priorities",
+    # Each step of another scenario would wait behind its hundred members.
+    "huge_chord",
+}
 
 
 def play(name):
