@@ -43,14 +43,20 @@ _LIMITS: Final = Limits()
 
 class _HandedBack(msgspec.Struct):
     payload: msgspec.Raw
+    quiet: bool = False
 
 
 _decode: Final = msgspec.json.Decoder(_HandedBack).decode
 
 
-def hand_back(task_id: str, versions: str, payload: object) -> dict[str, object]:
-    """Return the worker's result. With the task's id in it, no foreign data that a task returns can look like it."""
-    return {MARK: f"{task_id} {versions}", "payload": payload}
+def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = False) -> dict[str, object]:
+    """Return the worker's result. With the task's id in it, no foreign data that a task returns can look like it.
+
+    `quiet` says that the body's success needs no announcement. It is left out if the payload leaves no room for it.
+    """
+    result = {MARK: f"{task_id} {versions}", "payload": payload}
+    marked = result | {"quiet": True}
+    return marked if quiet and _fits(marked) else result
 
 
 def versions_in(event: Event) -> str | None:
@@ -66,15 +72,26 @@ def payload_in(event: Event) -> bytes:
     return bytes(_decode(event.result or "").payload)
 
 
+def is_quiet(event: Event) -> bool:
+    """Whether the worker that has handed the payload back has found that a success needs no announcement."""
+    return _decode(event.result or "").quiet
+
+
 def check_fits(name: str, versions: str, payload: object) -> None:
     """Raise InvalidRequest if a payload cannot be handed back, because a result's limits are lower."""
-    try:
-        text_of(hand_back("0" * 32, versions, payload), _LIMITS)
-    except (TooLarge, Unfit):
+    if not _fits(hand_back("0" * 32, versions, payload)):
         raise InvalidRequest(
             f"payload of {name}: with exactly_once, it must be JSON of less than {_LIMITS.result_bytes} bytes and"
             f" {_LIMITS.content_depth} levels; store the data in a table, and pass its key"
-        ) from None
+        )
+
+
+def _fits(result: object) -> bool:
+    try:
+        text_of(result, _LIMITS)
+    except (TooLarge, Unfit):
+        return False
+    return True
 
 
 def takes_tx(function: Callable[..., Any]) -> bool:

@@ -20,7 +20,7 @@ from msgspec import Raw
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
-from receiver.celery import steps
+from receiver.celery import envelope, steps
 from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
 
@@ -125,7 +125,7 @@ def submission(celery: Any, message: Message) -> Submission:
     step_key = running.key_of(_step_id(message), queue) if running else None
     key = step_key or key_for(name_of(headers["task"]))
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
-    made = _task(shared_name, message, options, key)
+    made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
         exactly_once.check_fits(made.handler, PAYLOAD_VERSION, made.payload)
     return made
@@ -161,6 +161,7 @@ def failure_notice(payload: bytes, event_id: str, end: Mapping[str, object]) -> 
 
 
 def _announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
+    """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
     name = LARGE_ANNOUNCE if STORED in message else ANNOUNCE
     return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
 
@@ -189,7 +190,7 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
         common["version"] = version_of(message["queue"])
     if isinstance(key, DerivedKey):
         labels[DIGEST_LABEL] = hashlib.sha256(_lasting_part(message).encode()).hexdigest()
-    payload = Raw(json.dumps(message).encode())
+    payload = Raw(json.dumps(message, separators=(",", ":")).encode())
     return Submission(shared_name or name, payload, key, common | options | {"payload_version": PAYLOAD_VERSION})
 
 

@@ -29,7 +29,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import failures, large, steps
+from receiver.celery import envelope, failures, large, quiet, steps
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.writing import holding_successors, write
 from receiver.inbox.attempts import Retrying
@@ -73,7 +73,7 @@ class Run:
         self._inherited: str | None = message.get(steps.LINEAGE)
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
-            own = message | {"headers": dict(message["headers"])}
+            own = envelope.with_defaults(message)
             got = received(own, task.app.conf.accept_content, redelivered=redelivered or _REQUEUES in message)
             self._request = symbol_by_name(task.Request)(
                 got, app=task.app, task=task, hostname=Run.hostname, on_reject=self._rejected
@@ -148,11 +148,17 @@ class Run:
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
         write(again._replace(options=again.options | {"not_before": None, "delay_s": pause_s}))
 
-    def execute_body(self, called: Any, more: Mapping[str, object], attempt: int) -> dict[str, str] | None:
+    def is_quiet(self) -> bool:
+        """Whether the announcement of a success would have no effect in this process, except for a line in the log."""
+        return not (self._needs_value or quiet.has_listeners(self._task))
+
+    def execute_body(
+        self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
+    ) -> dict[str, str] | None:
         """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
 
         The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
-        `end` for `announce`, or None if the body has raised Ignore.
+        `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`.
         """
         task = self._task
         self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
@@ -169,6 +175,7 @@ class Run:
                 raise _Ended(None, answer) from None
             raise _Ended(value, None)
 
+        began = time.monotonic()
         with holding_successors(self._context):  # an exception drops them, and so the message of a retry
             try:
                 self._trace(body, eager=True)
@@ -178,10 +185,17 @@ class Run:
                 return None
             if error is not None:
                 raise error
+        if is_quiet:
+            quiet.log_after_commit(self._request, value, time.monotonic() - began)
+            return None
+        return self._end_with(value)
+
+    def _end_with(self, value: object) -> dict[str, str]:
+        """Return the `end` that announces a success. Raises EncodeError."""
         try:
             kind, encoding, data = serialization.dumps(value, self._task.app.conf.result_serializer)
         except EncodeError:
-            if self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord")):
+            if self._needs_value:
                 raise
             kind, encoding, data = serialization.dumps(None, "json")
         data = data.encode() if isinstance(data, str) else data
@@ -231,6 +245,10 @@ class Run:
     @property
     def _stores(self) -> bool:
         return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
+
+    @property
+    def _needs_value(self) -> bool:
+        return self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         task = _StandIn(self._task, function)

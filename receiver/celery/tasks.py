@@ -143,7 +143,7 @@ class Tasks:
         run = Run(task, message, redelivered=redelivered)
         run.receive()
         if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
-            return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload)
+            return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
         value = run.execute(context)
         if task.name in self._keeps_value:
             return value
@@ -161,7 +161,7 @@ class Tasks:
             raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
         more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
         try:
-            if end := run.execute_body(called, more, attempt):
+            if end := run.execute_body(called, more, attempt, is_quiet=exactly_once.is_quiet(event)):
                 writing.write(announcement(message, **end))
         except (EncodeError, InvalidRequest) as error:
             # A value that cannot be announced counts as the body's exception.

@@ -131,7 +131,7 @@ async def test_the_limit_is_16_mib(shop):
 async def test_a_crash_is_announced_on_both_sides_of_the_limit_of_a_payload(shop):
     await to_thread(jobs.crash.delay, "x" * 10_000)
     room = Limits().payload_bytes - len((await submitted(dsn=shop.dsn))[0].task.payload)
-    for length in range(10_000 + room - 120, 10_000 + room + 1, 40):  # a sender's JSON has spaces
+    for length in range(10_000 + room - 80, 10_000 + room + 41, 40):
         await to_thread(jobs.crash.delay, "x" * length)
     found = await ends(shop, 10)
     announced = found.count(("celery.announce-large", "SUCCEEDED"))

@@ -1,0 +1,56 @@
+"""The success of an `exactly_once` body is *quiet* if nobody would hear its announcement, which is a whole task.
+
+The worker that hands the message back decides this, for two reasons. It has the listeners that an announcement would
+reach, also those that are only connected in a child process. And its result never changes, so a replay announces
+the same tasks as the first delivery, whatever code it has.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any
+
+from celery import signals
+from celery.app import trace
+from celery.fixups.django import DjangoWorkerFixup
+from celery.utils.saferepr import saferepr
+
+from receiver.handler.current import CURRENT
+from receiver.handler.origin import REPLAYED_TASK
+
+if TYPE_CHECKING:
+    from receiver.inbox.calls import Ending
+
+
+def has_listeners(task: Any) -> bool:
+    """Whether Celery's tracer would call a hook, or a signal's receiver, after a success of this task."""
+    if trace.task_has_custom(task, "on_success") or trace.task_has_custom(task, "after_return"):
+        return True
+    if signals.task_success.has_listeners(task):
+        return True
+    receivers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
+    # Celery's own receiver for Django only closes connections, and is also called after the body.
+    return any(getattr(one, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for one in receivers)
+
+
+def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
+    """Log Celery's line for a success once the running body has committed. A replay does not repeat the line."""
+    call = CURRENT.get()
+    if call is None or REPLAYED_TASK.get() is not None or not trace.logger.isEnabledFor(logging.INFO):
+        return
+    fields = {
+        "id": request.id,
+        "name": request.name,
+        "return_value": saferepr(value, request.task.resultrepr_maxsize),
+        "runtime": runtime_s,
+        "args": request.argsrepr,
+        "kwargs": request.kwargsrepr,
+    }
+    context = copy_context()  # it names the task in the record
+
+    def log(ending: Ending) -> None:
+        if ending.committed and call.succeeded:
+            context.run(trace.info, trace.LOG_SUCCESS, fields)
+
+    call.at_outcome.append((log, False))
