@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from orbit.cli.run import Failed, say
 from orbit.protocol.celery import is_continued
-from orbit.sdk import OrbitClient
-from orbit.sdk.task_ids import NamedTask, find_task
+from orbit.sdk import InvalidRequest, OrbitClient
+from orbit.sdk.task_ids import NamedTask, as_orbit_id, find_task
 from orbit.terminal.lines import printable
 
 
 async def task_named(client: OrbitClient, typed: str) -> NamedTask:
-    """Raises Failed if there is no such task. Safe to cancel."""
+    """Raises Failed if there is no such task, or InvalidRequest if the text is no UUID either. Safe to cancel."""
     if (found := await find_task(client, typed)) is None:
-        raise Failed(
+        error = Failed if as_orbit_id(typed) else InvalidRequest
+        raise error(
             f"there is no task {printable(typed)} (HTTP 404 NOT_FOUND). It may still be in the outbox, or have been"
             " removed. To find every task by Celery's id, Orbit needs release 0.6.0 and its migration"
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable
 from receiver.commands.reading import ask_orbit
-from receiver.commands.run import FAILURE, fail
+from receiver.commands.run import USAGE, fail
 
 
 async def task_named(typed: str) -> NamedTask:
@@ -14,7 +14,7 @@ async def task_named(typed: str) -> NamedTask:
     if history is not None:
         return NamedTask(history.tasks[-1].task_id, history)
     if (task_id := as_orbit_id(typed)) is None:
-        fail(f"no task with Celery's id {printable(typed)} was found", FAILURE)
+        fail(f"no task with Celery's id {printable(typed)} was found", USAGE)
     return NamedTask(task_id)
 
 

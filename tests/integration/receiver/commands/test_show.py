@@ -59,4 +59,4 @@ async def test_a_row_under_another_id_is_not_intact_and_both_ids_are_named(
 
 async def test_what_is_not_there_has_its_own_exit_code(ran: Commands, variables: dict[str, str]) -> None:
     assert (await ran.one("show", "event", an_id(2), variables=variables))[:2] == (1, "")
-    assert (await ran.one("show", "task", "x", variables=variables))[:2] == (1, "")
+    assert (await ran.one("show", "task", "x", variables=variables))[:2] == (2, "")
