@@ -140,7 +140,7 @@ def _requests(body: dict[str, Any]) -> Iterator[tuple[str, Any]]:
         asked = _attempt_of(body["receipt"])
         yield "task.start", asked
         yield "task.renew", asked
-        yield "task.finish", Finish(attempt=asked, outcome=Outcome.SUCCEEDED)
+        yield "task.finish", Finish(attempt=asked, outcome=Outcome.SUCCEEDED, start_next=True)
     if "sequence" in body:
         names = ("sequence", "capacity", "drain")
         try:
@@ -164,6 +164,10 @@ def _attempt_of(body: Any) -> Attempt:
 def breaks_a_relation(frame: dict[str, Any]) -> bool:
     """Whether a frame that the schema accepts breaks a rule about two of its members, which the SDK checks."""
     body = frame.get("body", {})
+    if "receipt" in body and "next" in body:
+        start = body["next"]["start"]
+        if breaks_a_relation({"body": start}) or breaks_a_relation({"body": body["next"] | {"lease": start["lease"]}}):
+            return True
     if {"task", "attempt", "lease"} <= body.keys():
         task, proof, lease = body["task"], body["attempt"], body["lease"]
         return (

@@ -235,7 +235,9 @@ def _check_lease(attempt: Attempt, lease: Lease) -> None:
         raise InvalidValue("body.attempt_id", "must be the same as in the request, and so must task_id and epoch")
 
 
-def _check_result(operation: Operation, attempt: Attempt, result: CommandResult) -> None:
+def _check_result(operation: Operation, attempt: Attempt, result: CommandResult | ResultWithNext) -> None:
+    if isinstance(result, ResultWithNext):
+        raise InvalidValue("body.next", "needs a report with start_next")
     # The parser has already checked that receipt and lease belong to the same attempt.
     if (result.receipt.operation, result.receipt.identity) != (operation, attempt.identity):
         raise InvalidValue("body.receipt", "must belong to the operation and attempt of the request")
@@ -250,9 +252,7 @@ def _check_renewal(attempt: Attempt, result: CommandResult) -> None:
 
 
 def _check_finish(finish: Finish, result: CommandResult | ResultWithNext) -> None:
-    if isinstance(result, ResultWithNext):
-        if not finish.start_next:
-            raise InvalidValue("body.next", "needs a report with start_next")
+    if isinstance(result, ResultWithNext) and finish.start_next:
         result = result.result
     _check_result(Operation.FINISH, finish.attempt, result)
 
@@ -272,6 +272,8 @@ def _check_cancellation(hello: Hello, _: Cancellation) -> None:
         raise InvalidValue("type", "needs a hello with cancellation_notifications")
 
 
+_RESULT: Final = Either("next", ResultWithNext, CommandResult)
+
 VOCABULARY: Final = Vocabulary(
     subprotocol=SUBPROTOCOL,
     path=PATH,
@@ -282,9 +284,9 @@ VOCABULARY: Final = Vocabulary(
     requests={
         "worker.capacity": Request(Capacity, Welcome, _check_capacity),
         "worker.resume": Request(Attempt, Lease, _check_lease),
-        "task.start": Request(Attempt, CommandResult, _check_start),
-        "task.renew": Request(Attempt, CommandResult, _check_renewal),
-        "task.finish": Request(Finish, Either("next", ResultWithNext, CommandResult), _check_finish),
+        "task.start": Request(Attempt, _RESULT, _check_start),
+        "task.renew": Request(Attempt, _RESULT, _check_renewal),
+        "task.finish": Request(Finish, _RESULT, _check_finish),
     },
     pushes={
         "task.assign": Pushed(Assignment, _check_assignment),

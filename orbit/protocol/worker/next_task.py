@@ -8,7 +8,7 @@ from typing import Any, Self
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.members import read_object
 from orbit.protocol.worker.assignment import AssignedTask
-from orbit.protocol.worker.attempt import Attempt, CommandResult, Operation
+from orbit.protocol.worker.attempt import Attempt, CommandResult, Disposition, Operation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,10 @@ class ResultWithNext:
         """Read an untrusted body; raises InvalidValue."""
         members = dict(read_object(body, path, frozenset({"next"}), lenient=True))
         next_task = NextTask.parse(members.pop("next"), f"{path}.next", lenient=lenient)
-        return cls(result=CommandResult.parse(members, path, lenient=lenient), next=next_task)
+        result = CommandResult.parse(members, path, lenient=lenient)
+        if result.disposition is not Disposition.APPLIED:
+            raise InvalidValue(f"{path}.next", "is only allowed with APPLIED")
+        return cls(result=result, next=next_task)
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
