@@ -11,15 +11,16 @@ Only the lease differs: `services.workers.claim_step` has that of tasks, and `se
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from orbit.mysql.errors import Stage
+from orbit.server.wake import free_slot_key, queue_key
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
-    from orbit.server.wake import Watch
+    from orbit.server.wake import Wake, Watch
 
 RETURNS_MAX: Final = 1000
 LAST_S: Final = 1.0
@@ -86,8 +87,9 @@ class Waiter(Generic[W, T]):
 class Handoff:
     """The waiting sessions of one node, by the kinds of work that they can do. Use it in one event loop."""
 
-    def __init__(self, draining: asyncio.Event) -> None:
+    def __init__(self, draining: asyncio.Event, wake: Wake) -> None:
         self._draining = draining
+        self._wake = wake
         self._lines: dict[Hashable, dict[Waiter[Any, Any], None]] = {}
         self._returns: set[asyncio.Task[None]] = set()
         self._returning = asyncio.Lock()
@@ -97,6 +99,8 @@ class Handoff:
         """Stand in line while the context is open, behind those who already wait."""
         for kind in kinds:
             self._lines.setdefault(kind, {})[waiter] = None
+        for queue_id in _queues_of_workers(kinds):
+            self._wake.notify(free_slot_key(queue_id))
         try:
             yield
         finally:
@@ -110,6 +114,10 @@ class Handoff:
         if self._draining.is_set():
             return None
         return next((one for one in self._lines.get(kind, ()) if one.available), None)
+
+    def workers_busy(self, queue_id: str) -> bool:
+        """Whether the queue has workers at this node, and none of them waits for a task."""
+        return queue_id in self._wake.watched(queue_key("")) and queue_id not in _queues_of_workers(self._lines)
 
     def give_back(self, release: Callable[[], Awaitable[None]]) -> None:
         """Release what a session could not send, in the background. If too many wait for this, the leases just end."""
@@ -127,3 +135,8 @@ class Handoff:
         """Wait for the releases, and cancel them after `LAST_S`. Safe to cancel."""
         with suppress(TimeoutError):
             await asyncio.wait_for(asyncio.gather(*self._returns, return_exceptions=True), LAST_S)
+
+
+def _queues_of_workers(kinds: Iterable[Hashable]) -> set[str]:
+    """A worker's kinds are tuples that begin with its queue (`claim_step.kind_of`). A consumer's kind is a text."""
+    return {kind[0] for kind in kinds if isinstance(kind, tuple)}

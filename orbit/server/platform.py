@@ -63,6 +63,6 @@ class Platform:
 
     def __post_init__(self) -> None:
         """Create the parts that need others."""
-        object.__setattr__(self, "handoff", Handoff(self.draining))
+        object.__setattr__(self, "handoff", Handoff(self.draining, self.wake))
         object.__setattr__(self, "commits", GroupCommit(self.pool, _GROUPS))
         object.__setattr__(self, "reads", GroupedReads(self.pool, self.limits.transaction_s))

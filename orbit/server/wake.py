@@ -55,6 +55,11 @@ def queue_key(queue_id: str) -> str:
     return f"queue:{queue_id}"
 
 
+def free_slot_key(queue_id: str) -> str:
+    """The key for a worker of a queue that has found no task for a free slot."""
+    return f"free slot:{queue_id}"
+
+
 def schedules_key() -> str:
     """The key for schedules that are due or nearly due."""
     return "schedules"

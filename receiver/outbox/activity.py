@@ -2,6 +2,10 @@
 
 By the clock, each pause is a quarter of the time since a row was last found, or written in this process. Announcements
 are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
+
+Two kinds of load make the pauses longer, by the rule of `Load`. Tasks can come faster than results, so that they would
+only wait in Orbit; senders that wait for their results cannot keep this up. Or the server can commit one transaction
+after the other without a new row, as an embedded Orbit does while it works off its tasks.
 """
 
 from __future__ import annotations
@@ -12,6 +16,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from orbit.runtime.load import Load
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -19,6 +25,7 @@ SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.02
 """An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
+UNDER_LOAD_S: Final = 0.1
 ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
@@ -33,9 +40,15 @@ def note_write() -> None:
 
 
 class Activity:
-    """The pauses of one relay."""
+    """The pauses of one relay. `count_results` returns how many results its receiver has had so far."""
 
-    def __init__(self) -> None:
+    def __init__(self, count_results: Callable[[], int] = lambda: 0) -> None:
+        self._count_results = count_results
+        self._results = 0
+        self._tasks = Load(UNDER_LOAD_S)
+        self._other_commits = Load(UNDER_LOAD_S)
+        self._server_busy = False
+        """Whether a COMMIT was announced before the last pause could end."""
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         self._announcement: asyncio.Future[None] | None = None
@@ -75,11 +88,13 @@ class Activity:
         finally:
             _listeners.discard(listener)
 
-    async def pause(self) -> None:
-        """Wait until the next poll. Safe to cancel."""
+    async def pause(self, rows: int = 0) -> None:
+        """Wait until the next poll, after one that has found so many rows. Safe to cancel."""
         begun = time.monotonic()
+        self._note_load(begun, rows)
         with suppress(TimeoutError):
-            while (left_s := begun + self._pause_s(begun) - time.monotonic()) > 0:
+            while (left_s := begun + max(self._tasks.wait_s, self._pause_s(begun)) - time.monotonic()) > 0:
+                self._server_busy = self._announcement is not None
                 self._changed.clear()
                 async with asyncio.timeout(left_s):
                     await self._changed.wait()
@@ -88,12 +103,18 @@ class Activity:
         if announcement is not None:
             announcement.set_result(None)
 
+    def _note_load(self, now: float, rows: int) -> None:
+        before, self._results = self._results, self._count_results()
+        # A single row can be the next step of a chain, whose results another receiver gets.
+        self._tasks.note(now, loaded=rows > max(1, self._results - before))
+        self._other_commits.note(now, loaded=self._server_busy and not rows)
+
     def _pause_s(self, begun: float) -> float:
         by_clock_s = _quarter(begun - max(self._found_at, self._written_at))
         if self._announcement is None:
             return ANNOUNCED_S if self._announcing and not self._missed else by_clock_s
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        gap_s = GAP_S if self._found_at or self._by_clock else LONGEST_S
+        gap_s = max(GAP_S, self._other_commits.wait_s) if self._found_at or self._by_clock else LONGEST_S
         return min(gap_s, by_clock_s if self._missed else _quarter(begun - self._written_at))
 
 

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 LEASE_S: Final = 15
 """How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
 BATCH_BYTES: Final = Limits().request_body_bytes
-_SMALL_BYTES: Final = 1024
-"""Larger requests are only read once it is known that they fit into the batch."""
+_SMALL_BYTES: Final = 2048
+"""Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
 
 _DUE: Final = (
     "FROM receiver_outbox FORCE INDEX (by_state)"

@@ -33,12 +33,13 @@ from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.runtime.lease_clock import now
+from orbit.runtime.load import Load
 from orbit.runtime.logs import get_logger
 from orbit.server.decide.claim import retry_room
 from orbit.server.handoff import Waiter
 from orbit.server.services.events import deliveries
 from orbit.server.services.events.deliveries import Given
-from orbit.server.wake import Watch, consumer_key, subscription_key, window_key
+from orbit.server.wake import Watch, consumer_key, free_slot_key, subscription_key, window_key
 from orbit.server.web.sessions.paced import NOTICED_S
 from orbit.server.web.sessions.service import turn
 from orbit.server.web.sessions.spliced import check_spliced
@@ -56,6 +57,8 @@ DELIVER: Final = "event.deliver"
 HEARTBEATS_MISSED: Final = 2
 GATHER_S: Final = 0.05
 """How long a consumer that has work, and got as many deliveries as it could, waits for more free places at most."""
+UNDER_LOAD_S: Final = 0.2
+"""How long new deliveries wait for others at most, while all workers are busy."""
 
 _log = get_logger(__name__)
 
@@ -92,6 +95,8 @@ class Consumer:
         self._watches: tuple[Watch, ...] = ()
         self._replaced = Watch()
         """Notified when the consumer has lost this connection, and has another one."""
+        self._free_slot = Watch()
+        self._load = Load(UNDER_LOAD_S)
         # What the last claim has left: whether there are probably more deliveries, and free places in the window.
         self._more = False
         self._window_left = 0
@@ -161,6 +166,7 @@ class Consumer:
             self._platform.wake.watch(subscription) as news,
             self._platform.wake.watch(subscription, window) as news_or_places,
             self._platform.wake.watch(replaced) as self._replaced,
+            self._platform.wake.watch(free_slot_key(self._greeted.queue_id)) as self._free_slot,
         ):
             self._watches = (news, news_or_places)
             while True:
@@ -179,9 +185,21 @@ class Consumer:
         """Wait for news. Until then, a transaction that creates an event can lease its delivery to this consumer."""
         until = now() + self._platform.limits.node_rest_s
         while True:
+            await self._wait_under_load()
             with self._platform.handoff.join(self._waiter, {self._greeted.queue_id}):
                 if not await self._waiter.wait(news, until - now(), partial(self._hand_over, push)):
                     return
+
+    async def _wait_under_load(self) -> None:
+        """While all workers are busy, let results gather. A set is also stored and acknowledged together.
+
+        A free slot ends the wait, because the next task may depend on one of these results.
+        """
+        busy = self._platform.handoff.workers_busy(self._greeted.queue_id)
+        self._load.note(now(), loaded=busy and not self._free_slot.notified)
+        self._free_slot.arm()
+        if self._load.wait_s:
+            await self._free_slot.wait(self._load.wait_s)
 
     def _may_get_one(self) -> bool:
         return self._credit() > 0 and not self._silent()
@@ -202,7 +220,7 @@ class Consumer:
         """If there is a backlog, let a busy consumer finish half of its deliveries before it gets more.
 
         Otherwise, each acknowledgement of a few deliveries would cause a claim of a few deliveries, and so on. This
-        waits at most `GATHER_S`. An event that arrives when there is no backlog never waits.
+        waits at most `GATHER_S`.
         """
         until = now() + GATHER_S
         while self._more and self._outstanding and self._few_places():

@@ -2,9 +2,12 @@
 
 import asyncio
 import time
+from functools import partial
+from itertools import count
 
 import pytest
 
+from orbit.runtime import load
 from receiver.outbox import activity
 from receiver.outbox.activity import Activity
 from tests.support.processes.waiting import DEADLINE_S
@@ -59,3 +62,29 @@ async def test_after_a_row_that_was_not_announced_the_clock_counts_until_one_is(
     relying.found()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(relying.pause(), 0.05)
+
+
+@pytest.fixture
+def endless_under_load(monkeypatch):
+    monkeypatch.setattr(activity, "UNDER_LOAD_S", HOUR_S)
+    monkeypatch.setattr(load, "SHARE", 1e9)
+
+
+async def poll(one, rows_of_each):
+    """Go through polls that find so many rows, on a server that commits all the time."""
+    one.found()
+    for rows in rows_of_each:
+        await asyncio.gather(one.announce(), one.pause(rows))
+
+
+@pytest.mark.usefixtures("endless_under_load")
+@pytest.mark.parametrize("rows", [[5, 5], [0, 0, 0]], ids=["more tasks than results", "only other commits"])
+async def test_under_load_an_announcement_does_not_end_the_pause(rows):
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(poll(Activity(), rows), 0.2)
+
+
+@pytest.mark.usefixtures("endless_under_load")
+@pytest.mark.parametrize(("rows", "results"), [(1, 0), (32, 32)], ids=["a chain", "senders that wait for results"])
+async def test_tasks_that_wait_for_earlier_ones_are_no_load(rows, results):
+    await asyncio.wait_for(poll(Activity(partial(next, count(results, results))), [rows] * 4), DEADLINE_S)

@@ -1,0 +1,30 @@
+"""How long work that holds no slot may wait, so that it goes in groups: for a share of the time that a load has lasted.
+
+A rate cannot show load, because a chain of quick steps has a high rate too, and each wait would only slow it down. So
+the caller tells load by a fact, such as that no worker has a free slot. If a wait starves the system, that fact ends,
+and the waits begin at zero again. So they can only waste a small share of the time.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+SHARE: Final = 0.2
+
+
+class Load:
+    """The wait between two rounds of one job, which is at most `longest_s`. All times are in seconds of one clock."""
+
+    def __init__(self, longest_s: float) -> None:
+        self._longest_s = longest_s
+        self._since: float | None = None
+        self.wait_s = 0.0
+
+    def note(self, now: float, *, loaded: bool) -> None:
+        """Record the end of a round, and whether there was load ever since the one before."""
+        if not loaded:
+            self._since, self.wait_s = None, 0.0
+        elif self._since is None:
+            self._since = now
+        else:
+            self.wait_s = min(self._longest_s, SHARE * (now - self._since))
