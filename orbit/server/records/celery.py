@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.statement import Statement
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION, hides_name, is_hashed
 from orbit.protocol.json import strict
@@ -18,11 +19,11 @@ if TYPE_CHECKING:
 
 FOUND_MOST: Final = 1000
 WITHOUT_INDEX: Final = 20_000
-"""Until the migration has added the index, only so many of the newest tasks are searched."""
+"""Until the migration has added the index, and on OceanBase, only so many of the newest tasks are searched."""
 
 _IS_CELERY: Final = f"payload_version = '{PAYLOAD_VERSION}'"
-_HAS_INDEX: Final = Statement(
-    "SELECT 1 FROM information_schema.statistics"
+_VERSION_IF_INDEXED: Final = Statement(
+    "SELECT VERSION() FROM information_schema.statistics"
     f" WHERE table_schema = DATABASE() AND table_name = '{tasks}' AND index_name = 'ix_tasks_label_id' LIMIT 1"
 )
 
@@ -79,7 +80,9 @@ async def find(
 ) -> list[Found]:
     """Return the tasks with this id, newest first. Without a queue and an application, those of all are searched."""
     member = strict.canonical({ID_LABEL: celery_id}).decode()[1:-1]
-    statement = BY_INDEX if await tx.fetch(_HAS_INDEX) else _AMONG_NEWEST
+    version = await tx.fetch_one(_VERSION_IF_INDEXED)
+    # OceanBase does not match the expression with its index, and would read all tasks.
+    statement = _AMONG_NEWEST if version is None or is_oceanbase(version[0]) else BY_INDEX
     rows = await tx.fetch(statement, {"member": member, "queue_id": queue_id, "application_id": application_id})
     return [Found(*row) for row in rows]
 

@@ -11,6 +11,7 @@ from sqlalchemy import Engine, UniqueConstraint, event
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records import migrate as migrating
+from orbit.server.records.celery import WITHOUT_INDEX
 from orbit.server.records.tables import metadata
 from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.look import open_transactions
@@ -115,6 +116,8 @@ def grown(mysql):
 
 def test_no_statement_of_the_earlier_tests_reads_a_whole_table_that_grows(grown):
     of_platform = [sql for sql in SENT.values() if re.search(rf"\b(FROM|JOIN|UPDATE) ({'|'.join(SPREAD)})\b", sql)]
+    # The search for Celery's id does scan, but only the end of the primary key.
+    of_platform = [sql for sql in of_platform if f"ORDER BY task_id DESC LIMIT {WITHOUT_INDEX})" not in sql]
     assert len(of_platform) > 60
     scans = {}
     with admin_cursor(grown) as cursor:
