@@ -93,8 +93,8 @@ def mysql_settings(admin: DSN) -> str:
     with admin_cursor(admin) as cursor:
         cursor.execute(
             "SELECT CONCAT(@@version, ', innodb_flush_log_at_trx_commit=', @@innodb_flush_log_at_trx_commit,"
-            " ', sync_binlog=', @@sync_binlog, ', log_bin=', @@log_bin, ', innodb_buffer_pool_size=',"
-            " @@innodb_buffer_pool_size DIV 1048576, 'M')"
+            " ', sync_binlog=', @@sync_binlog, ', log_bin=', @@log_bin, ', gtid_mode=', @@gtid_mode,"
+            " ', innodb_buffer_pool_size=', @@innodb_buffer_pool_size DIV 1048576, 'M')"
         )
         row = cursor.fetchone()
     return str(row[0]) if row else ""

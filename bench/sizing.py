@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from bench.harness.agent import AgentFailed
+from bench.harness.meters import table_bytes
 from bench.harness.rounds import Run
 from bench.orbit import running_orbit
 from bench.receiver import run_command, running_receiver
@@ -21,14 +22,8 @@ if TYPE_CHECKING:
 
 AT_A_TIME: Final = 32
 NAME: Final = "backlog"
-PAGE_BYTES: Final = 16_384
 RESULT_BYTES: Final = 200
 _UNPRUNED: Final = "SELECT 1 FROM {}.receiver_inbox WHERE event LIKE '%xxxxxxxx%' LIMIT 1"
-_PAGES: Final = (
-    "SELECT table_name, CAST(SUM(stat_value) AS UNSIGNED) FROM mysql.innodb_index_stats"
-    " WHERE database_name = %s AND stat_name = 'n_leaf_pages' GROUP BY table_name ORDER BY table_name"
-)
-"""The size of a table's file would include space that InnoDB has only reserved, which is much in a small table."""
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
@@ -66,12 +61,10 @@ def _place(orbit: Orbit, orders: int) -> None:
 def _sizes(orbit: Orbit, orders: int) -> Iterator[str]:
     """Yield a line for each table that grows with the orders."""
     for database in (orbit.sandbox.platform_dsn.database, orbit.sandbox.receiver_dsn.database):
-        for (table,) in orbit.sql(f"SHOW TABLES FROM {database}"):
-            orbit.sql(f"ANALYZE TABLE {database}.{table}")
-        for table, pages in orbit.sql(_PAGES, database):
+        for table, size in table_bytes(orbit.sandbox.server.admin, database).items():
             ((rows,),) = orbit.sql(f"SELECT COUNT(*) FROM {database}.{table}")
             if rows >= orders:
-                yield f"| `{table}` | {rows / orders:.0f} | {round(pages * PAGE_BYTES / rows, -1):,.0f} |"
+                yield f"| `{table}` | {rows / orders:.0f} | {round(size / rows, -1):,.0f} |"
 
 
 def _store(orbit: Orbit, events: int) -> None:

@@ -1,4 +1,4 @@
-"""One Celery application, from the first `.delay()` to the last stored result: with `receiver work`, and on Redis.
+"""One Celery application, from the first `.delay()` to the last stored result: with an embedded Orbit, and on Redis.
 
 Both sides run `bench.peers.celery_mix`: 8 child processes, late acknowledgements, and the tasks of `bench.harness.mix`.
 The application sends one task after the other, and each is on the disk before the next: in the outbox, or in Redis.
@@ -6,11 +6,12 @@ Each side stores each return value where the application can read it. `celery wo
 and prefetches as it does by default. `receiver work` has no result backend, and writes to the application's database.
 
 Memory is the proportional set size (PSS) of whole process trees after each round, because forks share pages. "worker"
-is the process that runs the tasks, with its children; "all" adds the node and MySQL, or Redis.
+is the process that runs the tasks, with its children, of which an embedded node is one; "all" adds the servers.
+Statements and commits are those of one task, as MySQL counts them, without those of the application that sends it.
 
-A second case compares an embedded Orbit with a separate one. Each side has a new MySQL server, because a server gets
-faster as it warms up. The embedded node is a child of the worker, and so a part of its memory. Statements and commits
-are those of one task, as MySQL counts them, without those of the application that sends it.
+django-tasks-db runs the same mix with 8 workers, in another database of the same MySQL server. The idle side keeps
+looking for work while the other is measured. A separate Orbit gets a new server, and so does the embedded one that it
+is compared with, because a server gets faster as it warms up.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections import Counter
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from importlib.metadata import version
+from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.embedded import running_embedded
@@ -29,6 +31,7 @@ from bench.harness.mix import KINDS
 from bench.harness.rounds import Run, Sample, Side
 from bench.orbit import run_folder, running_orbit
 from bench.peers.redis import running_redis
+from bench.peers.tasks_db import running_tasks_db
 from bench.receiver import running_receiver
 from orbit.sandbox.mysql.server import Database
 from orbit.sandbox.processes.child import end, spawn
@@ -36,16 +39,21 @@ from orbit.sandbox.processes.child import end, spawn
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from bench.embedded import Embedded
     from bench.harness.agent import Agent
     from bench.harness.system import System
     from orbit.mysql.dsn import DSN
     from orbit.sandbox import MySQLServer
 
 APP: Final = "bench.peers.celery_mix:app"
+CELERY: Final = "beside Celery on Redis"
+TASKS_DB: Final = "beside django-tasks-db"
+ONE_TASK: Final = "idle, one task"
+SEPARATE: Final = "beside a separate Orbit"
 
 
 class _Application(NamedTuple):
-    """One side. `worker` names the process that runs the tasks, and `statements` counts those that MySQL has had."""
+    """One side. `worker` is the role of the processes that run the tasks, and `statements` counts those of Orbit."""
 
     system: System
     producer: Agent
@@ -54,18 +62,28 @@ class _Application(NamedTuple):
 
 
 def measure(run: Run) -> None:
-    """Compare rate and memory."""
-    tasks = run.scaled(6) * len(KINDS)
+    """Compare rate, memory and the delay of one task."""
     run.uses("Celery", f"{version('celery')}, task_acks_late=True, prefork")
-    with _separate(run) as ours, _celery(run) as theirs:
-        _compare(run, f"{len(KINDS)} kinds, 8 slots", {"Orbit": ours, "Celery": theirs}, tasks)
-    with _embedded(run) as embedded, _separate(run) as separate:
-        _compare(run, "embedded", {"embedded": embedded, "separate": separate}, tasks)
+    if run.wants(CELERY, TASKS_DB, ONE_TASK):
+        with running_embedded(run) as system, _embedded(system) as ours:
+            if run.wants(CELERY):
+                with _celery(run) as theirs:
+                    _compare(run, CELERY, {"Orbit": ours, "Celery": theirs})
+            if run.wants(TASKS_DB, ONE_TASK):
+                with _tasks_db(run, system) as theirs:
+                    sides = {"Orbit": ours, "django-tasks-db": theirs}
+                    _compare(run, TASKS_DB, sides)
+                    tasks = run.scaled(6)
+                    run.compare(ONE_TASK, *(Side(name, partial(_trickle, side, tasks)) for name, side in sides.items()))
+    if run.wants(SEPARATE):
+        with running_embedded(run) as system, _embedded(system) as embedded, _separate(run) as separate:
+            _compare(run, SEPARATE, {"embedded": embedded, "separate": separate})
 
 
-def _compare(run: Run, case: str, sides: dict[str, _Application], tasks: int) -> None:
+def _compare(run: Run, case: str, sides: dict[str, _Application]) -> None:
     for side in sides.values():
         _work(side, len(KINDS))  # waits for the start, and opens connections
+    tasks = run.scaled(6) * len(KINDS)
     run.compare(case, *(Side(name, partial(_work, side, tasks)) for name, side in sides.items()))
 
 
@@ -74,7 +92,7 @@ def _separate(run: Run) -> Iterator[_Application]:
     with running_orbit(run) as orbit:
         sandbox = orbit.sandbox
         with (
-            _producer(orbit, sandbox.server, sandbox.receiver_dsn) as producer,
+            sender(orbit, sandbox.server, sandbox.receiver_dsn) as producer,
             running_receiver(orbit, producer, 1, "work", RECEIVER_HANDLER=APP),
         ):
             accounts = sandbox.platform_dsn, sandbox.receiver_dsn
@@ -82,16 +100,22 @@ def _separate(run: Run) -> Iterator[_Application]:
 
 
 @contextmanager
-def _embedded(run: Run) -> Iterator[_Application]:
-    with running_embedded(run) as system, _producer(system, system.server, system.dsn) as producer, system.worker(APP):
+def _embedded(system: Embedded) -> Iterator[_Application]:
+    with sender(system, system.server, system.dsn) as producer, system.worker(APP):
         yield _Application(system, producer, "receiver", system.statements)
 
 
-def _producer(system: System, server: MySQLServer, dsn: DSN) -> AbstractContextManager[Agent]:
+def sender(system: System, server: MySQLServer, dsn: DSN, agent: str = "mix_producer") -> AbstractContextManager[Agent]:
     """Run the sender with an account of its own, so that its statements are not counted as the worker's."""
     assert dsn.database is not None
     own = server.create_account(Database(dsn.database, server.admin.with_database(dsn.database)), ["ALL PRIVILEGES"])
-    return system.agent("mix_producer", ORBIT_RECEIVER_DSN=own.render())
+    return system.agent(agent, ORBIT_RECEIVER_DSN=own.render())
+
+
+@contextmanager
+def _tasks_db(run: Run, beside: Embedded) -> Iterator[_Application]:
+    with running_tasks_db(run, beside.server, beside.folder) as system, system.agent("tasks_db_producer") as producer:
+        yield _Application(system, producer, "db_worker", Counter)
 
 
 @contextmanager
@@ -117,6 +141,10 @@ def _running_celery(system: System) -> Iterator[None]:
         end(worker)
 
 
+def _trickle(application: _Application, tasks: int) -> Sample:
+    return Sample({"p50 ms": median(application.producer.call("trickle", tasks=tasks, pause_s=1)["latencies_ms"])})
+
+
 def _work(application: _Application, tasks: int) -> Sample:
     system, producer, worker, statements = application
     before = statements()
@@ -126,7 +154,8 @@ def _work(application: _Application, tasks: int) -> Sample:
     used = statements() - before
     memory = pss_mib({name: pid for name, pid in system.processes.items() if name != producer.name})
     rate = tasks / (took["ended"] - took["begun"])
-    values = {"tasks/s": rate, "worker MiB": memory[worker], "all MiB": sum(memory.values())}
+    workers_mib = sum(mib for name, mib in memory.items() if name.startswith(worker))
+    values = {"tasks/s": rate, "worker MiB": workers_mib, "all MiB": sum(memory.values())}
     if used:
         values |= {"statements": used.total() / tasks, "commits": used["commit"] / tasks}
     return Sample(values, cpu_ms, {f"{name} MiB": mib for name, mib in memory.items()})

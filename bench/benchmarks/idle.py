@@ -20,6 +20,7 @@ from bench.receiver import running_receiver
 if TYPE_CHECKING:
     from bench.orbit import Orbit
 
+SEPARATE: Final = "node, worker and receiver at rest"
 EMBEDDED: Final = {1: 5, 2: 8, 4: 8}
 """The limit for the statements of each worker in a second, by the number of workers."""
 SETTLE_S: Final = 5.0
@@ -28,8 +29,14 @@ SETTLE_S: Final = 5.0
 
 def measure(run: Run) -> None:
     """Measure a separate Orbit, and then an embedded one."""
-    _separate(run)
-    _embedded(run)
+    if run.wants(SEPARATE):
+        _separate(run)
+    if wanted := [workers for workers in EMBEDDED if run.wants(_case(workers))]:
+        _embedded(run, wanted)
+
+
+def _case(workers: int) -> str:
+    return f"embedded, {workers} at rest"
 
 
 def _separate(run: Run) -> None:
@@ -48,23 +55,23 @@ def _separate(run: Run) -> None:
         receiver.resume()
         receiver.until_acknowledged()
         run.compare(
-            "node, worker and receiver at rest",
+            SEPARATE,
             Side("Orbit", lambda: _watch(orbit, run.scaled(30))),
             limits(**{"platform statements/s": 2, "receiver statements/s": 2}),
         )
 
 
-def _embedded(run: Run) -> None:
+def _embedded(run: Run, wanted: list[int]) -> None:
     with running_embedded(run) as system, system.agent("mix_producer") as producer, ExitStack() as running:
-        for workers in range(1, max(EMBEDDED) + 1):
+        for workers in range(1, max(wanted) + 1):
             running.enter_context(system.worker(APP))
-            if workers not in EMBEDDED:
+            if workers not in wanted:
                 continue
             # A worker that has never had a task asks less often.
             producer.call("work", tasks=10 * workers)
             time.sleep(SETTLE_S)
             run.compare(
-                f"embedded, {workers} at rest",
+                _case(workers),
                 Side("each worker", partial(_watch_embedded, system, workers, run.scaled(60, least=3))),
                 limits(**{"statements/s": EMBEDDED[workers]}),
             )

@@ -64,6 +64,8 @@ def measure(run: Run) -> None:
                 Side("Orbit", lambda: _orbit_idle(*ours, max(2, events // 200))),
                 Side("NATS JetStream", lambda: _nats_idle(*theirs, max(2, events // 200))),
             )
+            if not run.wants("with a handler", "with a batch handler"):
+                return
             database = orbit.sandbox.receiver_dsn.database
             orbit.sql(f"CREATE TABLE {database}.orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(16))")
             with running_receiver(orbit, producer, 1, **HANDLER) as handling:

@@ -46,6 +46,8 @@ def measure(run: Run) -> None:
             (", receiver work", "work", "bench.agents.app:app", every),
             (", child processes", "work", "bench.agents.app:plain", every),
         ):
+            if not run.wants(*(case + suffix for case in cases)):
+                continue
             with _running_shop(run, command, handler) as (orbit, shop):
                 for case, how in cases.items():
                     reference = Side("procrastinate", partial(how, other, other_shop))

@@ -19,15 +19,17 @@ from bench.harness.rounds import Run, Sample, Side
 from orbit.sandbox.mysql.cache import Cache, cache_root
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
     from pathlib import Path
 
 
 class Against(Run):
     """A run whose reference is the subject at another commit."""
 
-    def __init__(self, name: str, code: Agent, commit: str, *, rounds: int, scale: float) -> None:
-        super().__init__(name, rounds=rounds, scale=scale)
+    def __init__(
+        self, name: str, code: Agent, commit: str, *, rounds: int, scale: float, cases: Collection[str]
+    ) -> None:
+        super().__init__(name, rounds=rounds, scale=scale, cases=cases)
         self.file = f"{name}-against-{commit}.json"
         self._code = code
         self._commit = commit
@@ -35,7 +37,11 @@ class Against(Run):
 
     def compare(self, case: str, subject: Side, reference: Side) -> None:
         """Compare the subject with its older version, instead of the benchmark's reference."""
+        if not self.wants(case):
+            return
         ready = self._code.call("next")["case"] if self._has_more else None
+        while ready is not None and not self.wants(ready):
+            ready = self._code.call("next")["case"]
         if ready is None:
             self._has_more = False  # the old code would end at another request
             self.say(f"{case}: {self._commit} does not have this case")
@@ -47,7 +53,7 @@ class Against(Run):
 
 
 @contextmanager
-def against(name: str, commit: str, *, rounds: int, scale: float) -> Iterator[Run]:
+def against(name: str, commit: str, *, rounds: int, scale: float, cases: Collection[str]) -> Iterator[Run]:
     """Return a run of benchmark `name` that compares with this commit. At the end of the context, its processes and
     files are removed."""
     known = subprocess.run(
@@ -65,7 +71,7 @@ def against(name: str, commit: str, *, rounds: int, scale: float) -> Iterator[Ru
                 copy.parent.mkdir(exist_ok=True)
                 shutil.copy(file, copy)
         with Agent("bench.subject", name, str(scale), environ=os.environ, folder=run_folder.path, root=root) as code:
-            yield Against(name, code, commit, rounds=rounds, scale=scale)
+            yield Against(name, code, commit, rounds=rounds, scale=scale, cases=cases)
     finally:
         run_folder.remove()
 

@@ -1,4 +1,4 @@
-"""The cost of work: CPU time and memory of processes, from the kernel, and the number of SQL statements, from MySQL."""
+"""The cost of work: CPU time and memory of processes, from the kernel, and statements and bytes, from MySQL."""
 
 from __future__ import annotations
 
@@ -75,3 +75,27 @@ def statements(admin: DSN, user: str) -> Counter[str]:
     with admin_cursor(admin) as cursor:
         cursor.execute(_STATEMENTS, (user,))
         return Counter({str(kind): int(count) for kind, count in cursor.fetchall()})
+
+
+# The size of a table's file would include space that InnoDB has only reserved, which is much in a small table.
+_USED_BYTES: Final = """
+    SELECT table_name, SUM(stat_value) * @@innodb_page_size FROM mysql.innodb_index_stats
+    WHERE database_name = DATABASE() AND stat_name = 'n_leaf_pages' GROUP BY table_name ORDER BY table_name
+"""
+
+
+def table_bytes(admin: DSN, database: str | None) -> Counter[str]:
+    """The size of each table of a database, with its indexes."""
+    with admin_cursor(admin.with_database(database)) as cursor:
+        cursor.execute("SHOW TABLES")
+        tables = ", ".join(f"`{table}`" for (table,) in cursor.fetchall())
+        cursor.execute(f"ANALYZE NO_WRITE_TO_BINLOG TABLE {tables}")
+        cursor.execute(_USED_BYTES)
+        return Counter({str(table): int(size) for table, size in cursor.fetchall()})
+
+
+def binary_log_bytes(admin: DSN) -> int:
+    """The size of the server's binary log."""
+    with admin_cursor(admin) as cursor:
+        cursor.execute("SHOW BINARY LOGS")
+        return sum(int(size) for _name, size, *_ in cursor.fetchall())

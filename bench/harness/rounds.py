@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
@@ -52,19 +52,24 @@ def limits(**values: float) -> Side:
 
 
 class Run:
-    """One run of a benchmark: its amount of work and its results."""
+    """One run of a benchmark: its amount of work and its results. Without `cases`, it measures all of them."""
 
-    def __init__(self, name: str, *, rounds: int = ROUNDS, scale: float = 1.0) -> None:
+    def __init__(self, name: str, *, rounds: int = ROUNDS, scale: float = 1.0, cases: Collection[str] = ()) -> None:
         self.name = name
         self.file = f"{name}.json"
         self.rounds = rounds
         self.scale = scale
+        self.cases = cases
         self.setup: dict[str, str] = {}
         self.results: list[dict[str, Any]] = []
 
     def scaled(self, amount: int, *, least: int = 1) -> int:
         """Return the amount of work for this run."""
         return max(least, round(amount * self.scale))
+
+    def wants(self, *cases: str) -> bool:
+        """Return whether one of these cases is measured. A benchmark asks this to start no system in vain."""
+        return not self.cases or any(case in self.cases for case in cases)
 
     def say(self, text: str) -> None:
         """Print progress to stderr. stdout only has results."""
@@ -77,6 +82,8 @@ class Run:
 
     def compare(self, case: str, subject: Side, reference: Side) -> None:
         """Measure both sides in turns. Print one line for each unit that both have, and keep all measurements."""
+        if not self.wants(case):
+            return
         samples: dict[str, list[Sample]] = {"subject": [], "reference": []}
         sides = [("subject", subject), ("reference", reference)]
         for number in range(self.rounds):

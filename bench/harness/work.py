@@ -131,7 +131,8 @@ async def run_shop(place: Callable[[str], Awaitable[object]], is_paid: Callable[
 async def run_mix(submit: Callable[[str], object], stored: Callable[[], int], succeeded: Callable[[], int]) -> None:
     """Run as an application. `submit` takes a kind of the mix, and the others count all results so far. All may block.
 
-    The command `work` submits one task after the other, and waits for their results.
+    The command `work` submits one task after the other, and waits for their results. `trickle` times single tasks
+    that do nothing, from the call to the stored result.
     """
     submitted = 0
 
@@ -148,4 +149,18 @@ async def run_mix(submit: Callable[[str], object], stored: Callable[[], int], su
             raise RuntimeError(f"{good} of {submitted} tasks have succeeded")
         return took
 
-    await serve(work=work)
+    async def run_one() -> None:
+        submit("nothing.0")
+        wait_until(lambda: stored() >= submitted, "the result stored", poll_s=0.005)
+
+    async def trickle(tasks: int, pause_s: float) -> dict[str, Any]:
+        nonlocal submitted
+        latencies_ms = []
+        for _ in range(tasks):
+            await asyncio.sleep(pause_s * random.uniform(0.5, 1.5))  # so that it keeps no step with a poll
+            submitted += 1
+            took = await timed(run_one())
+            latencies_ms.append((took["ended"] - took["begun"]) * 1000)
+        return {"latencies_ms": latencies_ms}
+
+    await serve(work=work, trickle=trickle)

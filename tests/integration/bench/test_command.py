@@ -96,13 +96,31 @@ def test_sizing_has_a_line_for_each_growing_table_and_each_command():
 
 
 def test_one_celery_application_stores_all_results_on_both_sides():
-    rate, *others = bench("application")  # it fails unless each task has succeeded
+    # It fails unless each task has succeeded.
+    rate, *others = bench("application", "--cases=beside Celery on Redis; beside a separate Orbit")
     assert (rate["unit"], rate["subject_name"], rate["reference_name"]) == ("tasks/s", "Orbit", "Celery")
     assert min(rate["subject"], rate["reference"]) > 0
     embedded = {line["unit"]: line for line in others if line["subject_name"] == "embedded"}
     assert list(embedded) == ["tasks/s", "worker MiB", "all MiB", "statements", "commits"]
     assert embedded["statements"]["subject"] > embedded["commits"]["subject"] > 0
     assert embedded["worker MiB"]["subject"] > embedded["worker MiB"]["reference"]  # it includes the node
+
+
+def test_only_the_chosen_case_is_compared_with_a_commit():
+    (line,) = bench("json", "--against=HEAD", "--cases=2 KiB")
+    assert line["case"] == "2 KiB"
+
+
+def test_exactly_once_is_compared_with_a_plain_task():
+    lines = bench("exactly_once")
+    assert [line["unit"] for line in lines] == ["commits", "kB in tables", "kB in the binary log"]
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
+
+
+def test_delays_can_be_compared_with_a_release_that_has_no_embedded_orbit():
+    lines = bench("delays", "--against=42c83482")
+    assert len({line["case"] for line in lines}) == 4
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
 
 
 def test_idle_counts_the_statements_of_embedded_workers():

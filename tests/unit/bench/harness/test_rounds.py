@@ -67,3 +67,10 @@ def test_nothing_against_nothing_is_a_draw(capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize(("scale", "amount"), [(1, 2000), (0.01, 20), (0.0001, 8)])
 def test_a_trial_does_less_but_never_nothing(scale: float, amount: int) -> None:
     assert Run("worker", scale=scale).scaled(2000, least=8) == amount
+
+
+def test_a_case_that_is_not_chosen_is_not_measured() -> None:
+    run, turns = Run("worker", rounds=1, cases=["busy"]), list[str]()
+    for case in ("idle", "busy"):
+        run.compare(case, scripted(case, [1], turns), limits())
+    assert turns == [result["case"] for result in run.results] == ["busy"]
