@@ -9,7 +9,7 @@ locks, sorted, and then locked by primary key. For tasks with a key, pages of `i
 tasks that are due, and then the first tasks of these keys are read in the same way. Each page begins with another turn,
 so it skips the rest of a long line for one key (`services.workers.candidates`).
 
-A worker with many capabilities does not ask for each of them; see `decide.backlog`.
+A claim does not ask for each capability, and in a backlog most claims do not search at all; see `decide.backlog`.
 
 The queries also read, and skip, tasks that can no longer start and that the sweeper has not ended yet.
 """
@@ -19,8 +19,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from datetime import datetime
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlalchemy import and_, bindparam, func, literal_column, select
 from sqlalchemy.dialects.mysql import insert as upsert
@@ -57,56 +58,56 @@ _CAPABLE: Final = """queue_id = %s AND handler = able.handler
                   AND handler_version = able.handler_version AND payload_version = able.payload_version"""
 _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, UTC_TIMESTAMP(6)) DIV {AGE_S})"
 
-
-def _heads(key: str) -> Statement:
-    # The innermost query reads the index in order and stops after `first` tasks. For this, ORDER BY must have all
-    # columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
-    # one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
-    return Statement(
-        f"""
-        SELECT {_RANK} AS place, due.available_at, due.task_id, due.concurrency_key
-          FROM {_ABLE}
-          CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
-          CROSS JOIN LATERAL (
-               SELECT task_id, priority, available_at, concurrency_key
-                 FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
-                WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key {key} AND priority = level.number
-                  AND start_before > UTC_TIMESTAMP(6)
-                ORDER BY {_ORDER}, task_id
-                LIMIT %s) AS due
-         WHERE due.available_at <= UTC_TIMESTAMP(6)
-         ORDER BY place DESC, due.available_at, due.task_id
-         LIMIT %s
-        """,
-        ("capabilities", "queue_id", "first", "count"),
-    )
-
-
-CANDIDATES: Final = _heads("<=> NULL")
-"""The first tasks without a key. All these queries return rank, available_at, task_id and key."""
-HEADS: Final = _heads("= able.concurrency_key")
-"""The first tasks of some keys. Each key is given with its capability."""
+# The innermost queries of HEADS and LINES read the index in order and stop at their limit. For this, ORDER BY must have
+# all columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
+# one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
+HEADS: Final = Statement(
+    f"""
+    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key
+      FROM {_ABLE}
+      CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
+      CROSS JOIN LATERAL (
+           SELECT task_id, priority, available_at, concurrency_key
+             FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
+            WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key = able.concurrency_key
+              AND priority = level.number AND start_before > UTC_TIMESTAMP(6)
+            ORDER BY {_ORDER}, task_id
+            LIMIT 1) AS due
+     WHERE due.available_at <= UTC_TIMESTAMP(6)
+    """,
+    ("capabilities", "queue_id"),
+)
+"""The first task of each priority for some keys, as a `Candidate`. Each key is given with its capability."""
 _DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
 _FIRST_TURN: Final = f"""(SELECT key_turn FROM {tasks} FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
              ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""
-CANDIDATES_AND_KEYED: Final = Statement(
-    f"""
-    ({CANDIDATES.text}) UNION ALL
-    SELECT able.number - 1, NULL, NULL, NULL
-      FROM {_ABLE}
-     WHERE {_FIRST_TURN} < {_DELAYED}
-    """,
-    (*CANDIDATES.names, "capabilities", "queue_id"),
-)
-"""CANDIDATES, and a row without a time for each capability whose tasks with keys are not all delayed: its number."""
+
+
+class PageRow(NamedTuple):
+    """A row of `page`."""
+
+    task_id: str
+    handler: str
+    handler_version: str
+    payload_version: str
+    key: str | None
+    priority: int
+    available_at: datetime
+    can_start: bool
+    now: datetime
+
+    @property
+    def kind(self) -> Kind:
+        """The capability that the task needs."""
+        return self.handler, self.handler_version, self.payload_version
 
 
 @lru_cache(maxsize=64)
 def _page(ranges: int) -> Statement:
     return Statement(
         f"""
-        SELECT {_RANK}, available_at, task_id, concurrency_key, handler, handler_version, payload_version, priority,
-               available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6)
+        SELECT task_id, handler, handler_version, payload_version, concurrency_key, priority, available_at,
+               available_at <= UTC_TIMESTAMP(6) AND start_before > UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)
           FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
          WHERE queue_id = %s AND state = 'WAITING' AND ({" OR ".join(["handler BETWEEN %s AND %s"] * ranges)})
          LIMIT %s
@@ -116,10 +117,7 @@ def _page(ranges: int) -> Statement:
 
 
 def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[Statement, dict[str, str | int]]:
-    """Return the query for some waiting tasks whose handlers are in these ranges.
-
-    A row has the columns of CANDIDATES, the capability, the priority, and whether the task can start now.
-    """
+    """Return the query for some waiting tasks whose handlers are in these ranges."""
     names = (name for pair in ranges for name in pair)
     bounds = {f"name_{number}": name for number, name in enumerate(names)}
     return _page(len(ranges)), {"queue_id": queue_id, "page": size, **bounds}
@@ -131,6 +129,24 @@ def _priority(direction: str) -> str:
                  WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL ORDER BY {order} LIMIT 1)"""
 
 
+class SurveyRow(NamedTuple):
+    """A row of SURVEY. The priorities are those of the tasks without a key, and None if there are none."""
+
+    number: int
+    lowest_priority: int | None
+    highest_priority: int | None
+    keys_due: bool | None
+    """Whether a task with a key is not delayed. None if no task has a key."""
+    now: datetime
+
+    @property
+    def priorities(self) -> range:
+        """The priorities whose lines may have tasks."""
+        if self.lowest_priority is None or self.highest_priority is None:
+            return range(0)
+        return range(self.lowest_priority, self.highest_priority + 1)
+
+
 SURVEY: Final = Statement(
     f"""
     SELECT able.number - 1, {_priority("ASC")}, {_priority("DESC")}, NULLIF({_FIRST_TURN}, '~') < {_DELAYED},
@@ -139,22 +155,22 @@ SURVEY: Final = Statement(
     """,
     ("queue_id", "queue_id", "queue_id", "capabilities"),
 )
-"""For each capability: its number, the lowest and the highest priority of its waiting tasks without a key, whether
-those with a key are not all delayed (NULL if there are none), and the time."""
+"""What is waiting for each of some capabilities, which are numbered from 0."""
 LINES: Final = Statement(
     f"""
-    SELECT able.number - 1, head.available_at, head.task_id, UTC_TIMESTAMP(6)
+    SELECT able.number - 1, head.available_at, head.task_id
       FROM {_LINES}
-      LEFT JOIN LATERAL (
+      CROSS JOIN LATERAL (
            SELECT task_id, available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
             WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = able.priority
               AND start_before > UTC_TIMESTAMP(6)
             ORDER BY {_ORDER}, task_id
-            LIMIT %s) AS head ON TRUE
+            LIMIT %s) AS head
+     WHERE head.available_at <= %s
     """,
-    ("lines", "queue_id", "first"),
+    ("lines", "queue_id", "first", "now"),
 )
-"""The first tasks of some lines, with the number of their line and the time. An empty line has a row without a task."""
+"""The first tasks of some lines, if they are due: the number of the line, available_at and task_id."""
 KEYED_PAGE: Final = Statement(
     f"""
     WITH page AS (
@@ -186,7 +202,7 @@ KEYED_PAGE: Final = Statement(
         "count",
     ),
 )
-"""The first task of each free key, in one page of tasks with keys of one capability.
+"""The first task of each free key as a `Candidate`, in one page of tasks with keys of one capability.
 
 One more row, without a time, has the number of tasks in the page, its last turn, and that key if it is free.
 """
@@ -219,6 +235,12 @@ LOCK_TASKS: Final = compile_statement(
     .with_for_update(skip_locked=True)
 )
 """Lock those candidates that are still available, and skip those that another transaction has locked."""
+STILL_WAITING: Final = compile_statement(
+    select(_T.task_id)
+    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(_T.task_id.in_(bindparam("task_ids", expanding=True)), _T.state == literal_column("'WAITING'"))
+)
+"""Those candidates that no committed claim has taken."""
 
 ENTER_GATE: Final = compile_statement(
     upsert(concurrency_permits)

@@ -11,15 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
-from orbit.server.decide.dispatch import PRIORITY_MAX
+from orbit.server.decide.backlog import Candidate, in_order
 from orbit.server.records import claims as claim_sql
 from orbit.server.services.workers.search import Search
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
     from orbit.mysql.transaction import Answer, Transaction
     from orbit.protocol.worker.frames import Capability
     from orbit.server.platform import Platform
@@ -29,23 +27,16 @@ PAGE: Final = 64
 PAGES: Final = 8
 
 
-class _Found(NamedTuple):
-    rank: int
-    available_at: datetime
-    task_id: str
-    key: str | None
-
-
 @dataclass(frozen=True, slots=True)
 class Candidates:
     """Tasks in order. `whole` is true if all tasks were searched, so only `count` limits the result.
 
-    `cut` is true if the search has stopped at the number that was wanted.
+    `remembered` is true if they are from an earlier search, so a new one may find others.
     """
 
     task_ids: Sequence[str]
     whole: bool = True
-    cut: bool = False
+    remembered: bool = False
 
 
 async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer], wanted: int) -> Candidates | None:
@@ -53,7 +44,7 @@ async def without_keys(tx: Transaction, search: Search, answers: Sequence[Answer
     found = await search.finish(tx, answers, wanted)
     if found.keyed:
         return None
-    return Candidates([one.task_id for one in _in_order(found.rows)], found.whole, found.cut)
+    return Candidates([one.task_id for one in found.tasks], remembered=found.remembered)
 
 
 async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:
@@ -64,9 +55,10 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
     """
 
     async def work(tx: Transaction) -> Candidates:
-        search = Search(platform.limits, [session], count)
+        search = Search(platform.limits, session, count)
         answers = await tx.together(*search.questions) if search.questions else []
-        rows, keyed, whole, cut = await search.finish(tx, answers, wanted)
+        tasks, keyed, remembered = await search.finish(tx, answers, wanted)
+        whole = True
         walk = session.key_walk
         walk.keys_wait = bool(keyed)
         for capability in keyed:
@@ -75,23 +67,22 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
             if keys:
                 # The pages need not have the first task of a key.
                 heads = {"capabilities": claim_sql.heads_text(capability, keys), "queue_id": session.queue_id}
-                rows += await tx.fetch(claim_sql.HEADS, {**heads, "first": 1, "count": len(keys) * (PRIORITY_MAX + 1)})
-        task_ids = [one.task_id for one in _in_order(rows)[:count]]
+                tasks += map(Candidate._make, await tx.fetch(claim_sql.HEADS, heads))
+        task_ids = [one.task_id for one in _one_for_each_key(tasks)[:count]]
         if not task_ids and all(walk.laps.get(one) for one in keyed):
             whole = True
             walk.after.clear()
         if task_ids or whole:
             walk.laps.clear()
-        return Candidates(task_ids, whole, cut)
+        return Candidates(task_ids, whole, remembered)
 
     return await platform.pool.read(work, budget_s=platform.limits.transaction_s)
 
 
-def _in_order(rows: Sequence[tuple[Any, ...]]) -> list[_Found]:
-    """Sort the tasks in these rows. Keep only the first one of each key, because the others must wait for it."""
-    found = (_Found(*row) for row in rows if row[1] is not None)
-    first: dict[object, _Found] = {}
-    for one in sorted(found, key=lambda one: (-one.rank, one.available_at, one.task_id)):
+def _one_for_each_key(tasks: Sequence[Candidate]) -> list[Candidate]:
+    """Sort the tasks. Keep only the first one of each key, because the others must wait for it."""
+    first: dict[object, Candidate] = {}
+    for one in in_order(tasks):
         first.setdefault(one.key or one, one)
     return list(first.values())
 
@@ -102,20 +93,22 @@ async def _free_keys(
     """Continue the session's walk. Return the free keys that may have the first tasks, and whether all were read."""
     walk, laps = session.key_walk.after, session.key_walk.laps
     parameters: dict[str, Any] = {**capability.to_body(), "queue_id": session.queue_id, "page": PAGE, "count": count}
-    rows: list[tuple[Any, ...]] = []
+    tasks: list[Candidate] = []
     cut: set[str | None] = set()
     from_start = whole = False
     for _ in range(pages):
         after = walk.pop(capability, "")
         from_start = from_start or not after
         page = await tx.fetch(claim_sql.KEYED_PAGE, parameters | {"after": after})
-        rows += page
-        for size, available_at, turn, free_key in page:
-            if available_at is None and size == PAGE:
+        for row in page:
+            size, available_at, turn, free_key = row
+            if available_at is not None:
+                tasks.append(Candidate(*row))
+            elif size == PAGE:
                 walk[capability] = turn
                 cut.add(free_key)  # more tasks with this key may follow, including those with higher priorities
         if not after or capability in laps:
             laps[capability] = laps.get(capability) or capability not in walk
         if whole := from_start and capability not in walk:
             break
-    return {one.key for one in _in_order(rows)[:count]} | (cut - {None}), whole
+    return {one.key for one in _one_for_each_key(tasks)[:count]} | (cut - {None}), whole

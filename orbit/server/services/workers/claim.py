@@ -56,7 +56,7 @@ async def _alone(platform: Platform, session: Session, known: Situation) -> Clai
     if known.room == 0:  # it has counted on the commands of a group
         return Claimed(full=True)
     batch = platform.limits.claim_batch
-    found = await candidates.look(platform, session, 2 * batch, min(known.room, batch) + claim_step.SPARE)
+    found = await candidates.look(platform, session, 2 * batch, min(known.room, batch))
     if not found.task_ids:
         return Claimed(then=Next.LATER if found.whole else Next.SOON)
 

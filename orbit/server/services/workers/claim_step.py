@@ -7,6 +7,7 @@ a claim that is alone waits for locks, so limits and concurrency keys need a tra
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
     from orbit.protocol.worker.next_task import NextTask
-    from orbit.server.decide.backlog import Backlog, Overview
+    from orbit.server.decide.backlog import Backlog, Shortlist
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
@@ -39,8 +40,8 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.instances import Session
     from orbit.server.services.workers.situation import Situation
 
-SPARE: Final = 2
-"""A search wants so many more tasks than its claims can take, because other claims may have locked some."""
+CHECKED: Final = 32
+"""If a candidate is gone, a claim checks so many of the following ones with one read."""
 
 
 @dataclass(slots=True)
@@ -77,7 +78,7 @@ class Inquiry:
         self._alike: dict[Backlog, list[Session]] = {}
         for one in sessions:
             self._alike.setdefault(one.backlog, []).append(one)
-        self._searches = {backlog: Search(platform.limits, alike, count) for backlog, alike in self._alike.items()}
+        self._searches = {backlog: Search(platform.limits, alike[0], count) for backlog, alike in self._alike.items()}
         self.questions: list[Asked] = []
         if sessions:
             self.questions.append(
@@ -108,7 +109,7 @@ class Inquiry:
                 and not situation.limited
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
-            wanted = SPARE + sum(min(situation.room, batch) for _, situation in sessions)
+            wanted = sum(min(situation.room, batch) for _, situation in sessions)
             if sessions and (found := await candidates.without_keys(tx, search, own, wanted)) is not None:
                 claims += [Claim(one, situation, found) for one, situation in sessions]
         return claims
@@ -123,11 +124,9 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
     for one, batch, room in zip(claims, batches, rooms, strict=True):
         permitted = await _permitted(tx, ledger.queue_id, one.rows)
         given = await _lease_and_start(platform, ledger, one, permitted)
-        if (overview := one.session.backlog.overview) is not None:
-            tx.when_over(partial(_move_on, overview, [row["task_id"] for row, _ in permitted]))
         then = Next.LATER
-        missed = one.session.contention.missed = one.found.cut and len(one.rows) < room
-        if missed or (permitted and (len(one.found.task_ids) > batch or not one.found.whole)):
+        more = len(one.found.task_ids) > batch or not one.found.whole
+        if (room and one.found.remembered) or (given and more):
             then = Next.AT_ONCE
         elif room and one.found.task_ids and not permitted:
             then = Next.SOON
@@ -149,11 +148,6 @@ async def _lease_and_start(
         else:
             assigned.append(leased.assignment)
     return assigned
-
-
-def _move_on(overview: Overview, task_ids: Sequence[str], stage: Stage) -> None:
-    if stage is Stage.COMMITTED:
-        overview.taken(task_ids)
 
 
 def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
@@ -187,15 +181,17 @@ async def hand_off(
 
 
 def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> None:
-    """Tell this node's overviews about new tasks, when other transactions can see them."""
+    """Tell this node's shortlists about new tasks that may overtake, when other transactions can see them."""
+    urgent = [row for row in rows if row["priority"] and row["available_at"] <= row["created_at"]]
 
     def tell(_: Stage) -> None:
+        now = asyncio.get_running_loop().time()
         for backlog in platform.backlogs.get(queue_id, {}).values():
-            for row in rows if backlog.overview is not None else ():
-                kind = row["handler"], row["handler_version"], row["payload_version"]
-                backlog.submitted(kind, row["priority"], row["available_at"], keyed=row["concurrency_key"] is not None)
+            for row in urgent:
+                if (row["handler"], row["handler_version"], row["payload_version"]) in backlog.capabilities:
+                    backlog.shortlist.accepted(row["priority"], now)
 
-    if any(row["priority"] for row in rows):
+    if urgent:
         tx.when_over(tell)
 
 
@@ -220,13 +216,19 @@ async def _within_limits(tx: Transaction, ledger: Ledger, room: int) -> int:
 
 async def _lock(tx: Transaction, queue_id: str, claims: Sequence[Claim], rooms: Sequence[int]) -> None:
     """Lock tasks for all claims with one statement. Lock more only if some are gone, because others skip them."""
+    shortlists = {one.session.backlog.shortlist for one in claims}
+    tx.when_over(partial(_clear_unless_committed, shortlists))
     tried: set[str] = set()
+    checked: set[str] = set()
     while True:
         owners: dict[str, Claim] = {}
         for one, room in zip(claims, rooms, strict=True):
             untried = [task_id for task_id in one.found.task_ids if task_id not in tried]
             owners |= dict.fromkeys(untried[: room - len(one.rows)], one)
             tried.update(owners)
+        # This does not wait for the COMMIT, so that the node's other transactions try other tasks.
+        for shortlist in shortlists:
+            shortlist.remove(tried)
         if not owners:
             return
         locked = await tx.fetch(sql.LOCK_TASKS, {"task_ids": sorted(owners), "queue_id": queue_id})
@@ -234,6 +236,21 @@ async def _lock(tx: Transaction, queue_id: str, claims: Sequence[Claim], rooms: 
         for task_id, one in owners.items():
             if task_id in rows:
                 one.rows.append(rows[task_id])
+        # Other nodes have the same candidates, and may have taken many. To try each would need a statement for each.
+        following: set[str] = set()
+        for task_id in owners.keys() - rows.keys() - checked:
+            following.update([other for other in owners[task_id].found.task_ids if other not in tried][:CHECKED])
+        if following:
+            waiting = await tx.fetch(sql.STILL_WAITING, {"task_ids": sorted(following)})
+            tried |= following - {task_id for (task_id,) in waiting}
+            checked |= following
+
+
+def _clear_unless_committed(shortlists: Collection[Shortlist], stage: Stage) -> None:
+    """After a rollback, the tasks that were removed from the lists come first again."""
+    if stage is not Stage.COMMITTED:
+        for shortlist in shortlists:
+            shortlist.clear()
 
 
 async def _permitted(tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> list[tuple[TaskRow, Permit]]:

@@ -48,13 +48,6 @@ class KeyWalk:
     keys_wait: bool = False
 
 
-@dataclass(slots=True)
-class Contention:
-    """`missed` is true if the session's last search was cut short, and others had locked what it found."""
-
-    missed: bool = False
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Session:
     """One session of an instance, for one connection."""
@@ -69,7 +62,6 @@ class Session:
     secret: Secret = field(repr=False)
     backlog: Backlog = field(repr=False, compare=False)
     key_walk: KeyWalk = field(default_factory=KeyWalk, compare=False)
-    contention: Contention = field(default_factory=Contention, compare=False)
 
     def lease_secret(self, attempt_id: str) -> Secret:
         """Calculate the secret of an attempt. The database only has its digest, so this is done again in each
@@ -245,4 +237,5 @@ def _welcome(
         drain=drain,
         sequence=sequence,
         retry_after=True,
+        start_next=True,
     )

@@ -1,19 +1,23 @@
 """Search a worker's next tasks without a key, and its capabilities that have tasks with one. It takes no locks.
 
-`decide.backlog` explains how this stays cheap for many capabilities. A search takes one round trip, which the caller
-shares with its own statements, unless many capabilities have waiting tasks.
+`decide.backlog` explains how this stays cheap. While few tasks wait, a search is one statement, which the caller sends
+along with its own. In a backlog it takes several, but their result serves the claims of the next `Limits.node_poll_s`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from itertools import chain
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.server.decide.backlog import FEW, Kind, Line, Merge, Overview, Place, Plan, first_depth
+from orbit.server.decide.backlog import Candidate, Kind, Line, in_order
+from orbit.server.decide.dispatch import rank_of
 from orbit.server.records import claims as sql
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from orbit.mysql.transaction import Answer, Asked, Transaction
     from orbit.protocol.limits import Limits
     from orbit.protocol.worker.frames import Capability
@@ -22,126 +26,117 @@ if TYPE_CHECKING:
 PAGE: Final = 32
 """The page for the handlers that are not looked up one by one."""
 
-Rows = list[tuple[Any, ...]]
-
 
 class Found(NamedTuple):
-    """Tasks as rows of `claims.CANDIDATES`.
+    """Tasks without a key, in order, and the capabilities that have due tasks with one.
 
-    If `whole` is false, the next search may find further ones at once. `cut` is true if one that wants more would.
+    `remembered` is true if the tasks are from an earlier search.
     """
 
-    rows: Rows
+    tasks: list[Candidate]
     keyed: list[Capability]
-    whole: bool = True
-    cut: bool = False
+    remembered: bool = False
 
 
 class Search:
     """One search. Send `questions`, and pass their answers to `finish` in the same transaction. Safe to cancel."""
 
-    def __init__(self, limits: Limits, sessions: Sequence[Session], count: int) -> None:
-        """All `sessions` have the same backlog."""
+    def __init__(self, limits: Limits, session: Session, count: int) -> None:
         self._limits = limits
-        self._session = session = sessions[0]
-        self._wide = any(one.contention.missed for one in sessions)
+        self._session = session
         self._count = count
-        self._backlog = backlog = session.backlog
-        self._begun = now = asyncio.get_running_loop().time()
-        if 0 < len(backlog.plan.direct) <= FEW and now - backlog.planned_at >= limits.node_rest_s:
-            # The answers for few capabilities do not tell whether these are still busy. The page does.
-            backlog.replan((), now)
-        # Other searches can replace both while this one waits for the database.
-        self._plan = backlog.plan
-        self._overview = backlog.overview if now < backlog.overview_until else None
-        self.questions = self._questions(self._plan) if self._overview is None else []
+        self._backlog = session.backlog
+        self._begun = asyncio.get_running_loop().time()
+        # Other searches can replace the plan while this one waits for the database.
+        self._plan = session.backlog.plan
+        self.questions = [] if self._remembered() else self._questions()
 
     async def finish(self, tx: Transaction, answers: Sequence[Answer], wanted: int) -> Found:
-        """Return the first `count` tasks, or only the `wanted` ones if more would need further reads."""
-        if self._wide:
-            wanted = max(wanted, self._count)
-        if self._overview is not None:
-            if rows := await self._merged(tx, Merge(self._overview, wanted)):
-                return Found(rows, [], whole=False, cut=len(rows) == wanted < self._count)
-            self._backlog.overview = None
-            answers = await tx.together(*self._questions(self._plan))
-        plan = self._plan
-        page = answers[0].rows if plan.ranges else []
-        if len(page) == PAGE:
-            self._backlog.overflowed(row[4:7] for row in page)
-            kinds = tuple(self._backlog.capabilities)
-            return await self._surveyed(tx, kinds, await tx.fetch(*self._survey(kinds)), [], wanted)
-        page = [row for row in page if row[4:7] in self._backlog.capabilities]
-        if len(plan.direct) > FEW:
-            return await self._surveyed(tx, plan.direct, answers[-1].rows, page, wanted)
-        direct = answers[-1].rows if plan.direct else []
-        rows = [row for row in direct if row[1] is not None]
-        rows += [row[:4] for row in page if row[3] is None and row[8]]
-        return Found(rows, self._keyed([plan.direct[row[0]] for row in direct if row[1] is None], page))
+        """Return the shortlist if it has `wanted` tasks. Otherwise, find at least the first `count`."""
+        if not self.questions:
+            if len(tasks := self._remembered()) >= wanted:
+                return Found(tasks, [], remembered=True)
+            answers = await tx.together(*self._questions())
+        found = await self._search(tx, answers)
+        # Tasks with keys are in no line, so a shortlist could not tell when it is their turn.
+        self._backlog.shortlist.replace([] if found.keyed else found.tasks, self._begun)
+        return found
 
-    def _questions(self, plan: Plan) -> list[Asked]:
-        queue_id = self._session.queue_id
-        questions: list[Asked] = [sql.page(queue_id, plan.ranges, PAGE)] if plan.ranges else []
-        if len(plan.direct) > FEW:
-            questions.append(self._survey(plan.direct))
-        elif plan.direct:
-            query = sql.CANDIDATES_AND_KEYED if self._session.concurrency_keys else sql.CANDIDATES
-            counts = {"first": self._count, "count": self._count}
-            questions.append(
-                (query, {"capabilities": sql.capabilities_text(plan.direct), "queue_id": queue_id, **counts})
-            )
+    def _remembered(self) -> list[Candidate]:
+        return self._backlog.shortlist.tasks(searched_after=self._begun - self._limits.node_poll_s)
+
+    def _questions(self) -> list[Asked]:
+        questions: list[Asked] = []
+        if self._plan.ranges:
+            questions.append(sql.page(self._session.queue_id, self._plan.ranges, PAGE))
+        if self._plan.direct:
+            questions.append(self._survey(self._plan.direct))
         return questions
 
     def _survey(self, kinds: Sequence[Kind]) -> Asked:
         return sql.SURVEY, {"capabilities": sql.capabilities_text(kinds), "queue_id": self._session.queue_id}
 
-    def _keyed(self, kinds: list[Kind], page: Rows) -> list[Capability]:
-        """Return these capabilities, and those for which the page has a task with a key that can start."""
-        if not self._session.concurrency_keys:
-            return []
-        kinds = kinds + [row[4:7] for row in page if row[3] is not None and row[8]]
-        return [self._backlog.capabilities[kind] for kind in dict.fromkeys(kinds)]
+    async def _search(self, tx: Transaction, answers: Sequence[Answer]) -> Found:
+        page, survey = await self._page_and_survey(tx, answers)
+        if not page and not survey:
+            return Found([], [])
+        # All ranks are for one moment. Otherwise, a task that is read later could age past an older one.
+        now = page[0].now if page else next(iter(survey.values())).now
+        tasks = [
+            Candidate(rank_of(row.priority, row.available_at, now), row.available_at, row.task_id)
+            for row in page
+            if row.key is None
+        ]
+        size = max(self._count, self._backlog.shortlist.next_size)
+        lines = [(kind, priority) for kind, row in survey.items() for priority in row.priorities]
+        tasks += await self._first_of(tx, lines, size, now)
+        keyed: list[Kind] = []
+        if self._session.concurrency_keys:
+            keyed += [kind for kind, row in survey.items() if row.keys_due]
+            keyed += [row.kind for row in page if row.key is not None]
+        return Found(in_order(tasks)[:size], [self._backlog.capabilities[kind] for kind in dict.fromkeys(keyed)])
 
-    async def _surveyed(self, tx: Transaction, kinds: Sequence[Kind], survey: Rows, page: Rows, wanted: int) -> Found:
-        """Make a new plan and a new overview from the survey of some capabilities, and the page of all others."""
-        busy, keyed = [], []
-        lines: set[Line] = {(row[4:7], row[7]) for row in page if row[3] is None}
-        for number, lowest, highest, keys_due, _ in survey:
-            kind = kinds[number]
-            if lowest is not None:
-                lines.update((kind, priority) for priority in range(lowest, highest + 1))
-            if lowest is not None or keys_due is not None:
-                busy.append(kind)
-            if keys_due:
-                keyed.append(kind)
-        self._backlog.replan(busy, self._begun)
-        surveyed_at = survey[0][4]
-        overview = Overview(surveyed_at)
-        merge = Merge(overview, wanted)
-        if len(lines) > wanted:
-            # Most of them will not be needed yet, so only find out where they begin.
-            await self._read(tx, Merge(overview, wanted), list(lines), 1)
-        elif lines:
-            await self._read(tx, merge, list(lines), first_depth(wanted))
-        rows = await self._merged(tx, merge)
-        found = Found(rows, self._keyed(keyed, page), cut=len(rows) == wanted < self._count)
-        # Tasks with keys are in no line, so an overview could not tell when it is their turn.
-        if merge.tasks and not found.keyed and len(self._backlog.plan.direct) > FEW:
-            overview.horizon = merge.tasks[-1].line[1], surveyed_at
-            self._backlog.overview = overview
-            self._backlog.overview_until = self._begun + self._limits.node_poll_s
-        return found
+    async def _page_and_survey(
+        self, tx: Transaction, answers: Sequence[Answer]
+    ) -> tuple[list[sql.PageRow], dict[Kind, sql.SurveyRow]]:
+        """Return the survey of some capabilities, and all tasks of the others that can start. Update the plan."""
+        backlog, kinds = self._backlog, self._plan.direct
+        page = [sql.PageRow(*row) for row in answers[0].rows] if self._plan.ranges else []
+        surveyed = answers[-1].rows if kinds else []
+        if len(page) == PAGE:
+            backlog.overflowed(row.kind for row in page)
+            page, kinds = [], tuple(backlog.capabilities)
+            surveyed = await tx.fetch(*self._survey(kinds))
+        survey = {kinds[row.number]: row for row in map(sql.SurveyRow._make, surveyed)}
+        if survey:
+            backlog.replan(kind for kind, row in survey.items() if row.priorities or row.keys_due is not None)
+        return [row for row in page if row.can_start and row.kind in backlog.capabilities], survey
 
-    async def _merged(self, tx: Transaction, merge: Merge) -> Rows:
-        while (unread := merge.unread())[0]:
-            await self._read(tx, merge, *unread)
-        return [(-one.negative_rank, one.available_at, one.task_id, None) for one in merge.tasks]
+    async def _first_of(self, tx: Transaction, lines: Sequence[Line], size: int, now: datetime) -> list[Candidate]:
+        """Return the first `size` tasks of these lines.
 
-    async def _read(self, tx: Transaction, merge: Merge, lines: Sequence[Line], depth: int) -> None:
-        text = sql.lines_text(lines)
-        rows = await tx.fetch(sql.LINES, {"lines": text, "queue_id": self._session.queue_id, "first": depth})
-        places: list[list[Place]] = [[] for _ in lines]
-        for number, available_at, task_id, _ in rows:
-            if task_id is not None:
-                places[number].append((available_at, task_id))
-        merge.add(rows[0][3], dict(zip(lines, map(sorted, places), strict=True)), depth)
+        The lines share a read of about twice as many tasks. If all that a line gave is among the first, it may have
+        more of them, and is read again. Few lines can be like that, so their share at least doubles each time.
+        """
+        read: dict[Line, list[Candidate]] = {}
+        depths: dict[Line, int] = {}
+        first: list[Candidate] = []
+        depth = 0
+        while lines:
+            depth = min(size, max(2 * depth, 2 * size // len(lines) + 1))
+            read |= await self._read(tx, lines, depth, now)
+            depths |= dict.fromkeys(lines, depth)
+            first = in_order(chain.from_iterable(read.values()))[:size]
+            ahead = set(first[: size - 1])
+            lines = [line for line, tasks in read.items() if len(tasks) == depths[line] and ahead.issuperset(tasks)]
+        return first
+
+    async def _read(
+        self, tx: Transaction, lines: Sequence[Line], depth: int, now: datetime
+    ) -> dict[Line, list[Candidate]]:
+        parameters = {"lines": sql.lines_text(lines), "queue_id": self._session.queue_id}
+        tasks: dict[Line, list[Candidate]] = {line: [] for line in lines}
+        for number, available_at, task_id in await tx.fetch(sql.LINES, {**parameters, "first": depth, "now": now}):
+            kind, priority = lines[number]
+            tasks[kind, priority].append(Candidate(rank_of(priority, available_at, now), available_at, task_id))
+        return tasks

@@ -598,6 +598,8 @@ NOW, TOMORROW = -1, 80_000
 
 async def rows_read(shop: Workshop, hand: Hand, found: list[str] | None = None) -> int:
     """How many rows and index entries the look for candidates reads, by the server's own count."""
+    await candidates.look(shop.platform, hand.session, 17, 17)  # the first look makes the plan
+    hand.session.backlog.shortlist.clear()
     pool = Counting(shop.platform)
     look = await candidates.look(replace(shop.platform, pool=pool), hand.session, 17, 17)  # type: ignore[arg-type]  # - only reads
     if found is not None:
@@ -644,7 +646,7 @@ async def test_a_look_for_candidates_costs_the_same_in_a_long_queue(platform: Pl
             await shop.sql(FILL, queue=shop.queue_id, start=start, count=count, key=None)
         read[name] = await rows_read(shop, await shop.hire())
 
-    # Ten priorities; of the three that are there, at most seventeen tasks and the entry after the last.
+    # The survey; of each of the three priorities, at most seventeen tasks and the entry after the last.
     assert read["empty"] <= 10
     assert read["hundred"] == read["thousand"] <= 10 + 3 * 18
     assert read["none due"] <= read["hundred"]
@@ -666,7 +668,7 @@ async def test_a_look_does_not_read_the_tasks_that_wait_for_a_key(platform: Plat
         assert found == [other, free]
 
     assert read[1_000] == read[2_000]
-    # Ten priorities and the task; for the keys the last one, two pages, and the permit of each of their tasks.
+    # The survey and the task; for the keys the last one, two pages, and the permit of each of their tasks.
     assert read[2_000][1] <= 10 + 2
     assert read[2_000][0] <= 12 + 2 + 3 * candidates.PAGE
 
@@ -694,12 +696,9 @@ async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platf
 
 async def test_the_reads_of_a_claim_go_by_their_indexes(shop: Workshop) -> None:
     await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=1_000, key=None)
-    capabilities = claim_sql.capabilities_text([(TEXT.handler, "v1", "v1")])
     by_index: list[tuple[Statement, dict[str, Any]]] = [
-        (
-            claim_sql.CANDIDATES,
-            {"capabilities": capabilities, "queue_id": shop.queue_id, "first": 17, "count": 17},
-        ),
+        (claim_sql.HEADS, {"capabilities": claim_sql.heads_text(TEXT, ["key"]), "queue_id": shop.queue_id}),
+        (claim_sql.STILL_WAITING, {"task_ids": [new_id(), new_id()]}),
         (claim_sql.LOCK_TASKS, {"task_ids": [new_id(), new_id()], "queue_id": shop.queue_id}),
         (claim_sql.OPEN_IN_QUEUE, {"queue_id": shop.queue_id, "since": datetime(2026, 1, 1)}),  # noqa: DTZ001 - as the database gives times
         (attempt_sql.LOCK_BOTH, {"task_id": new_id(), "attempt_id": new_id()}),

@@ -6,19 +6,21 @@ from dataclasses import replace
 import pytest
 
 from orbit.mysql.statement import Statement
+from orbit.mysql.transaction import Transaction
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import Capability
 from orbit.server.records import claims as claim_sql
 from orbit.server.records.layout import table_name
 from orbit.server.services.workers import ruling
 from orbit.server.services.workers.assignments import Next
+from orbit.server.services.workers.search import Search
 from tests.support.database.lanes import undone
 from tests.support.platform.deliveries import open_node
 from tests.support.platform.handoff import idle
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Workshop
 
-# An overview lasts until it is used up, so that no test depends on the machine's speed.
+# A shortlist lasts until it is used up, so that no test depends on the machine's speed.
 LASTING = Limits(node_poll_s=3_600, node_rest_s=3_600)
 FILL = (
     "INSERT INTO tasks (task_id, namespace_id, application_id, queue_id, handler, handler_version, payload_version,"
@@ -69,9 +71,11 @@ async def work_off(hand, count):
     """Claim, start and finish at least so many tasks. Return their ids."""
     known, done = await hand.look(), []
     while len(done) < count:
-        claimed = (await hand.ask_in_group(known)).assignments
-        assert claimed
-        for one in claimed:
+        claimed = await hand.ask_in_group(known)
+        if not claimed.assignments and claimed.then is Next.AT_ONCE:  # another node has used up the shortlist
+            claimed = await hand.ask_in_group(known)
+        assert claimed.assignments
+        for one in claimed.assignments:
             await hand.start(one.attempt)
             await hand.finish(one.attempt)
             done.append(one.task.task_id)
@@ -79,14 +83,14 @@ async def work_off(hand, count):
 
 
 async def cost(shop, platform_dsn, capabilities, number, capacity, *, foreign=0):
-    """The reads for each task of a backlog in a new queue, in sixteen claims, of which the first has no overview."""
+    """The reads for each task of a backlog in a new queue, in sixteen claims, of which the first has no shortlist."""
     shop = await Workshop.open(shop.platform, platform_dsn)
     await fill(shop, 2_000, number)
     for _ in range(foreign // 2_000):
         await fill(shop, 2_000, ONE_KIND, suffix="-other", seconds="-100")
     hand = await shop.hire(capabilities=kinds(capabilities), capacity=capacity, concurrency_keys=True)
     await work_off(hand, 1)
-    hand.session.backlog.overview = None
+    hand.session.backlog.shortlist.clear()
     before = await reads(shop)
     done = await work_off(hand, 16 * capacity)
     return (await reads(shop) - before) / len(done)
@@ -104,10 +108,10 @@ async def cost(shop, platform_dsn, capabilities, number, capacity, *, foreign=0)
         ),
     ],
 )
-async def test_200_capabilities_cost_at_most_twice_the_reads_of_one(shop, platform_dsn, number, capacity, foreign):
+async def test_200_capabilities_add_less_than_100_reads_to_a_task(shop, platform_dsn, number, capacity, foreign):
     one = await cost(shop, platform_dsn, 1, ONE_KIND, capacity)
     many = await cost(shop, platform_dsn, 200, number, capacity, foreign=foreign)
-    assert many <= 2 * one
+    assert many < one + 100
 
 
 @pytest.mark.parametrize("other", [{"suffix": "-other"}, {"version": "v0"}], ids=["handler", "version"])
@@ -170,18 +174,18 @@ async def test_a_higher_priority_overtakes_a_backlog_of_many_kinds(shop, key):
     assert await work_off(hand, 1) == [urgent]
 
 
-async def test_a_higher_priority_from_another_node_overtakes_when_the_overview_is_over(shop, platform):
+async def test_a_higher_priority_from_another_node_overtakes_when_the_shortlist_is_over(shop, platform):
     await fill(shop, 200, SPREAD)
     hand = await shop.hire(capabilities=kinds(200), capacity=1)
     await work_off(hand, 2)
     urgent = await shop.through(platform).submit(handler="h199", priority=5)
 
-    hand.session.backlog.overview_until -= LASTING.node_poll_s
+    hand.session.backlog.shortlist.searched_at -= LASTING.node_poll_s
 
     assert await work_off(hand, 1) == [urgent]
 
 
-async def test_a_claim_searches_further_at_once_if_others_have_locked_the_first_tasks(shop, platform):
+async def test_a_claim_passes_over_the_first_tasks_if_others_have_locked_them(shop, platform):
     await fill(shop, 200, SPREAD)
     hand = await shop.hire(capabilities=kinds(200), capacity=1)
     expected = await in_order(shop)
@@ -189,11 +193,82 @@ async def test_a_claim_searches_further_at_once_if_others_have_locked_the_first_
     async def while_locked(tx):
         for task_id in expected[:8]:
             await tx.fetch(sql("SELECT 1 FROM tasks WHERE task_id = :id FOR UPDATE"), {"id": task_id})
-        return await hand.ask(), await hand.claim()
+        return await hand.claim()
 
-    first, (second,) = await undone(platform.pool, while_locked)
+    (assignment,) = await undone(platform.pool, while_locked)
 
-    assert (first.assignments, first.then, second.task.task_id) == ((), Next.AT_ONCE, expected[8])
+    assert assignment.task.task_id == expected[8]
+
+
+@pytest.fixture
+def statements(monkeypatch):
+    """The statements of all calls of `fetch` and `together`."""
+    sent, fetch, together = [], Transaction.fetch, Transaction.together
+
+    def record_one(tx, statement, *parameters):
+        sent.append(statement)
+        return fetch(tx, statement, *parameters)
+
+    def record_several(tx, *questions, **options):
+        sent.extend(statement for statement, _ in questions)
+        return together(tx, *questions, **options)
+
+    monkeypatch.setattr(Transaction, "fetch", record_one)
+    monkeypatch.setattr(Transaction, "together", record_several)
+    return sent
+
+
+@pytest.mark.parametrize("number", [ONE_KIND, SPREAD, IN_BURSTS])
+async def test_one_search_serves_many_claims_while_tasks_of_the_same_priority_arrive(shop, statements, number):
+    await fill(shop, 500, number, priority="4")
+    hand = await shop.hire(capabilities=kinds(200), capacity=1, concurrency_keys=True)
+    expected = await in_order(shop)
+
+    for task_id in expected[:25]:
+        assert await work_off(hand, 1) == [task_id]
+        await shop.submit(handler="h100", priority=4)
+
+    assert statements.count(claim_sql.SURVEY) == 1
+    assert statements.count(claim_sql.LOCK_TASKS) == 25
+
+
+async def test_a_claim_does_not_try_each_task_that_another_node_has_taken(shop, platform, statements):
+    await fill(shop, 200, SPREAD)
+    hand = await shop.hire(capabilities=kinds(200), capacity=1)
+    expected = await in_order(shop)
+    await work_off(hand, 1)
+    await work_off(await shop.through(platform).hire(capabilities=kinds(200), capacity=7), 7)
+    statements.clear()
+
+    assert await work_off(hand, 1) == [expected[8]]
+    assert statements.count(claim_sql.LOCK_TASKS) == 2
+
+
+async def test_the_task_of_a_claim_that_is_rolled_back_stays_first(shop):
+    await fill(shop, 200, SPREAD)
+    hand = await shop.hire(capabilities=kinds(200), capacity=1)
+    expected = await in_order(shop)
+    scope, group = ruling.Scope(shop.queue_id, LASTING), [ruling.ClaimRequest(shop.platform, hand.session)]
+
+    await undone(shop.platform.pool, lambda tx: ruling.rule(tx, scope, group))
+
+    assert await work_off(hand, 1) == expected[:1]
+
+
+async def test_a_higher_priority_that_is_accepted_during_a_search_overtakes_its_result(shop, platform):
+    await fill(shop, 5, SPREAD)
+    hand = await shop.hire(capabilities=kinds(200), capacity=1)
+
+    async def search_around_a_submission(tx):
+        search = Search(LASTING, hand.session, 5)
+        answers = await tx.together(*search.questions)
+        task_id = await shop.submit(handler="h199", priority=5)
+        await search.finish(tx, answers, 1)
+        return task_id
+
+    urgent = await platform.pool.read(search_around_a_submission, budget_s=30)
+
+    assert await work_off(hand, 1) == [urgent]
 
 
 async def test_claims_in_one_group_share_a_search_of_many_kinds(shop):
@@ -233,6 +308,7 @@ async def test_the_searches_read_their_indexes_in_order(shop):
         ranges = [(f"h{one:03}", f"h{one:03}a") for one in range(count)]
         assert await plan(*claim_sql.page(shop.queue_id, ranges, 32)) == [("range", "ix_tasks_dispatch", False)]
     by_line = ("ref", "ix_tasks_dispatch", False)
-    assert await plan(claim_sql.LINES, queue | {"lines": claim_sql.lines_text([(kind, 0)]), "first": 3}) == [by_line]
+    lines = {"lines": claim_sql.lines_text([(kind, 0)]), "first": 3, "now": "2100-01-01"}
+    assert await plan(claim_sql.LINES, queue | lines) == [by_line]
     survey = await plan(claim_sql.SURVEY, queue | {"capabilities": claim_sql.capabilities_text([kind])})
     assert sorted(survey) == [by_line, by_line, ("ref", "ix_tasks_turn", False)]
