@@ -4,8 +4,8 @@ By the clock, each pause is a quarter of the time since a row was last found, or
 are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
 
 Two kinds of load make the pauses longer, by the rule of `Load`. Tasks can come faster than results, so that they would
-only wait in Orbit; senders that wait for their results cannot keep this up. Or the server can commit one transaction
-after the other without a new row, as an embedded Orbit does while it works off its tasks.
+only wait in Orbit; senders that wait for their results cannot keep this up. Or results come without new rows, and
+the server commits one transaction after the other, as while an embedded Orbit works off its tasks.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Activity:
 
     def __init__(self, count_results: Callable[[], int] = lambda: 0) -> None:
         self._count_results = count_results
-        self._results = 0
+        self._results = self._results_at_last_row = 0
         self._tasks = Load(UNDER_LOAD_S)
         self._other_commits = Load(UNDER_LOAD_S)
         self._server_busy = False
@@ -107,7 +107,11 @@ class Activity:
         before, self._results = self._results, self._count_results()
         # A single row can be the next step of a chain, whose results another receiver gets.
         self._tasks.note(now, loaded=rows > max(1, self._results - before))
-        self._other_commits.note(now, loaded=self._server_busy and not rows)
+        if rows:
+            self._results_at_last_row = self._results
+        # A step of a chain also causes several commits, but only one result.
+        working_off = self._results - self._results_at_last_row > 1
+        self._other_commits.note(now, loaded=self._server_busy and working_off)
 
     def _pause_s(self, begun: float) -> float:
         by_clock_s = _quarter(begun - max(self._found_at, self._written_at))

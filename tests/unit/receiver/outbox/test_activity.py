@@ -70,21 +70,24 @@ def endless_under_load(monkeypatch):
     monkeypatch.setattr(load, "SHARE", 1e9)
 
 
-async def poll(one, rows_of_each):
-    """Go through polls that find so many rows, on a server that commits all the time."""
+async def poll(rows_of_each, results):
+    """Go through polls that find so many rows, each after so many results, on a server that commits all the time."""
+    one = Activity(partial(next, count(results, results)))
     one.found()
     for rows in rows_of_each:
         await asyncio.gather(one.announce(), one.pause(rows))
 
 
 @pytest.mark.usefixtures("endless_under_load")
-@pytest.mark.parametrize("rows", [[5, 5], [0, 0, 0]], ids=["more tasks than results", "only other commits"])
+@pytest.mark.parametrize("rows", [5, 0], ids=["more tasks than results", "only results"])
 async def test_under_load_an_announcement_does_not_end_the_pause(rows):
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(poll(Activity(), rows), 0.2)
+        await asyncio.wait_for(poll([rows] * 4, results=2), 0.2)
 
 
 @pytest.mark.usefixtures("endless_under_load")
-@pytest.mark.parametrize(("rows", "results"), [(1, 0), (32, 32)], ids=["a chain", "senders that wait for results"])
-async def test_tasks_that_wait_for_earlier_ones_are_no_load(rows, results):
-    await asyncio.wait_for(poll(Activity(partial(next, count(results, results))), [rows] * 4), DEADLINE_S)
+@pytest.mark.parametrize(
+    ("rows", "results"), [(1, 0), (32, 32), (0, 0)], ids=["a chain", "senders that wait for results", "other commits"]
+)
+async def test_without_load_each_announcement_ends_the_pause(rows, results):
+    await asyncio.wait_for(poll([rows] * 4, results), DEADLINE_S)
