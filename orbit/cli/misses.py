@@ -40,11 +40,12 @@ def misses(selection: Selection, searched: Collection[Kind]) -> list[Miss]:
     """Return the values that select none of the searched tasks. If there were no tasks, no value is to blame."""
     if not searched:
         return []
-    of_handlers = [one for one in searched if one.handler in selection.handlers] or searched
-    handlers = [(one.handler,) for one in searched]
+    of_handlers = [one for one in searched if any(map(one.is_named, selection.handlers))] or searched
+    unmatched = [name for name in selection.handlers if not any(one.is_named(name) for one in searched)]
+    handlers = {one.carried or one.handler for one in searched}
     causes = [one.names(exact=selection.exact) for one in of_handlers]
     return [
-        *_misses("--handler", selection.handlers, handlers, {one.handler for one in searched}),
+        *_misses("--handler", unmatched, [(one,) for one in handlers], handlers),
         *_misses("--cause", selection.causes, causes, {one.cause for one in of_handlers if one.cause}),
     ]
 

@@ -12,6 +12,7 @@ import click
 from msgspec import UNSET
 
 from orbit.cli.run import F, Failed, once
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.causes import readable
 from orbit.protocol.json.values import parse_time
@@ -28,7 +29,7 @@ _OPTIONS: Final = (
         "handlers",
         metavar="NAME",
         multiple=True,
-        help="Only the tasks of this handler; repeat it for several.",
+        help="Only the tasks of this handler or Celery task; repeat it for several.",
     ),
     click.option(
         "--cause",
@@ -63,16 +64,23 @@ class Kind(NamedTuple):
     handler: str
     cause: str | None = None
     error_codes: tuple[str, ...] = ()
+    carried: str | None = None
+    """The Celery task that is called, if the handler runs calls of any task."""
 
     @classmethod
     def of_task(cls, task: TaskSummary) -> Self:
         """Return the kind of a listed task."""
-        return cls(task.handler, task.cause or None, (task.error_code,) if task.error_code else ())
+        carried = task.labels.get(TASK_LABEL) if task.handler in CARRIERS else None
+        return cls(task.handler, task.cause or None, (task.error_code,) if task.error_code else (), carried)
 
     @classmethod
     def of_group(cls, group: TaskCause) -> Self:
         """Return the kind of the tasks in a group."""
         return cls(group.handler, group.cause, tuple(group.error_codes or ()))
+
+    def is_named(self, name: str) -> bool:
+        """Return whether this value of --handler selects it."""
+        return name == self.handler or name_of(name) in (self.handler, self.carried)
 
     def names(self, *, exact: bool) -> tuple[str, ...]:
         """Return the values of --cause that select it: the class, the class and file, the whole cause, the codes."""
@@ -105,7 +113,7 @@ class Selection:
 
     def has_kind(self, kind: Kind) -> bool:
         """Return whether such tasks meet the conditions other than the time."""
-        if self.handlers and kind.handler not in self.handlers:
+        if self.handlers and not any(map(kind.is_named, self.handlers)):
             return False
         return not self.causes or any(name in self.causes for name in kind.names(exact=self.exact))
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from orbit.protocol.celery_names import CARRIERS
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryCall, CeleryFailure
 from orbit.protocol.http.tasks import TaskState, Uncommitted
@@ -26,7 +27,6 @@ HANDED_BACK: Final = '{"$exactly_once":"'
 CONTINUED: Final = {"CELERY_RETRY": "RETRIED", "CELERY_REQUEUED": "REQUEUED", "CELERY_RATE_LIMITED": "RATE_LIMITED"}
 """The error codes after which the same id runs again, each with the word for people."""
 
-_CARRIERS: Final = frozenset({"celery.other-queue", "celery.large"})
 _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKED"}
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
 _MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
@@ -68,7 +68,7 @@ def is_hashed(handler: str) -> bool:
 
 def hides_name(handler: str) -> bool:
     """Whether only the payload has the name of a task with this handler."""
-    return handler in _CARRIERS or is_hashed(handler)
+    return handler in CARRIERS or is_hashed(handler)
 
 
 def call_in(payload: str) -> CeleryCall:

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.utils import json
 from msgspec import Raw
 
+from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
-from receiver.celery.messages import ANNOUNCE, LARGE, LARGE_ANNOUNCE, STORED, Submission, message_in, name_of
+from receiver.celery.messages import ANNOUNCE, LARGE, LARGE_ANNOUNCE, STORED, Submission, message_in
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -78,7 +79,7 @@ def by_reference(task: Submission) -> Submission:
     }
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
-    labels = (task.options.get("labels") or {}) | {"task": name_of(headers["task"])}
+    labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
     changed: Options = {"labels": labels, "version": version_of(message["queue"])}
     handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
     return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)

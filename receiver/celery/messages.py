@@ -17,6 +17,7 @@ from kombu.serialization import prepare_accept_content
 from kombu.utils import json
 from msgspec import Raw
 
+from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
@@ -54,14 +55,6 @@ class Submission(NamedTuple):
     payload: Raw
     key: str
     options: Options
-
-
-def name_of(task: str) -> str:
-    """Return a task's name in Orbit, which allows fewer characters than Celery."""
-    if re.fullmatch(r"[A-Za-z0-9][\w.-]{0,127}", task, re.ASCII):
-        return task
-    kept = re.sub(r"[^\w.-]+", "-", task, flags=re.ASCII)[-119:].strip("._-")
-    return f"{kept}-{hashlib.sha256(task.encode()).hexdigest()[:8]}".lstrip("-")
 
 
 def queue_of(celery: Any, name: str) -> str:
@@ -186,7 +179,7 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
     labels = {"id": str(message["headers"]["id"])[:128]}
     common: Options = {"timeout_s": None, "attempt_timeout_s": None, "max_attempts": _ATTEMPTS, "labels": labels}
     if shared_name:
-        labels["task"] = name
+        labels[TASK_LABEL] = name
         common["version"] = version_of(message["queue"])
     if isinstance(key, DerivedKey):
         labels[DIGEST_LABEL] = hashlib.sha256(_lasting_part(message).encode()).hexdigest()

@@ -12,6 +12,7 @@ from kombu.exceptions import EncodeError
 from kombu.utils import json
 from msgspec import Raw
 
+from orbit.protocol.celery_names import name_of
 from orbit.protocol.limits import Limits
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.settings import SettingsError
@@ -37,7 +38,6 @@ from receiver.celery.messages import (
     announcement,
     body_in,
     is_exactly_once,
-    name_of,
     queue_of,
 )
 from receiver.celery.running import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from orbit.mysql.statement import Statement
+from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
 from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
@@ -41,6 +42,8 @@ _SAID: Final = "a.outcome, " + ", ".join(
 )
 _FACTS: Final = f"t.error_code, {_SAID}"
 _RETRY: Final = f"FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
+# A call counts for its Celery task, as --handler selects it.
+_CARRIED: Final = f"JSON_VALUE(IF(handler IN {CARRIERS}, labels, NULL), '$.{TASK_LABEL}' RETURNING CHAR(128))"
 
 OF_TASKS: Final = Statement(
     f"""
@@ -68,13 +71,14 @@ TO_REVIEW: Final = Statement(
 COUNT: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL), MAX(t.updated_at),
-        t.handler, {_FACTS}
+        t.handler, t.carried, {_FACTS}
     FROM (
-        SELECT task_id, handler, attempt_count, error_code, updated_at FROM {tasks} FORCE INDEX (ix_tasks_listed)
+        SELECT task_id, handler, {_CARRIED} AS carried, attempt_count, error_code, updated_at
+        FROM {tasks} FORCE INDEX (ix_tasks_listed)
         WHERE queue_id = %s AND application_id = %s AND state = %s
         ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
     ) AS t {_LAST_ATTEMPT}
-    GROUP BY t.handler, t.error_code, a.outcome, said_exception, said_line, said_at
+    GROUP BY t.handler, t.carried, t.error_code, a.outcome, said_exception, said_line, said_at
     """,
     ("queue_id", "application_id", "state"),
 )
@@ -106,7 +110,8 @@ async def count(tx: Transaction, queue_id: str, application_id: str) -> TaskCaus
     for state in STATES:
         groups: dict[tuple[str, str], TaskCause] = {}
         rows = await tx.fetch(COUNT, {"queue_id": queue_id, "application_id": application_id, "state": state.value})
-        for number, retried, newest, handler, code, *facts in sorted(rows, key=lambda row: row[2]):
+        for number, retried, newest, own, carried, code, *facts in sorted(rows, key=lambda row: row[2]):
+            handler = carried if carried and name_of(carried) == carried else own  # a label can be any text
             cause, at = cause_of(code or state.value, *facts), format_time(newest)
             none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)
             before = groups.get((handler, cause), none)

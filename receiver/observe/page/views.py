@@ -16,6 +16,7 @@ from orbit.page.charts import Bar, Chart, chart
 from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
 from orbit.page.words import moment
+from orbit.protocol.celery_names import name_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.due import COUNTED
 from orbit.protocol.json.values import format_time, parse_id, parse_time
@@ -247,8 +248,6 @@ class Pages:
         app = self._facts.settings.handler
         if not isinstance(app, App) or app.celery is None:
             return {}
-        from receiver.celery.messages import name_of  # loads Celery
-
         return {name_of(name): name for name in list(app.celery.tasks)}
 
 

@@ -4,9 +4,12 @@ from asyncio import to_thread
 
 import pytest
 
+from orbit.cli.misses import misses
+from orbit.cli.selection import Kind, Selection
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
-from orbit.sdk import OrbitClient
+from orbit.protocol.celery_names import name_of
+from orbit.sdk import OrbitClient, TaskState
 from orbit.sdk.task_ids import find_task
 from orbit.server.records import celery, due
 from orbit.server.records.layout import VERSION_TABLE
@@ -42,6 +45,22 @@ async def test_an_id_names_the_newest_of_its_own_runs(client, celery_id):
     assert await found(client, celery_id) == runs
     assert (await find_task(client, celery_id)).task_id == runs[-1]
     assert (await find_task(client, runs[0])).task_id == runs[0]
+
+
+@pytest.mark.parametrize("name", ["shop.mail", "账单.扣款"])
+async def test_a_name_selects_and_counts_all_calls_of_its_task_and_no_announcement(client, platform_dsn, name):
+    own = name_of(name)
+    calls = {await send(client, "1", one, task=own) for one in (own, "celery.large", "celery.other-queue")}
+    await send(client, "1", "celery.announce", task=own)
+    await send(client, "2", "celery.large", task="no name")
+    selection = Selection(handlers=[name])
+    waiting = (await client.list_tasks(TaskState.WAITING)).tasks
+    assert {one.task_id for one in waiting if selection.has(one)} == calls
+    assert misses(selection, [Kind.of_task(one) for one in waiting if one.handler != own]) == []
+
+    await admin.sql(platform_dsn, f"UPDATE {tasks} SET state = 'NEEDS_REVIEW', error_code = 'LOST'")
+    counted = {one.handler: one.open for one in (await client.list_task_causes()).causes}
+    assert counted == {own: 3, "celery.announce": 1, "celery.large": 1}
 
 
 async def test_another_application_does_not_find_it(client, node, platform_dsn):
