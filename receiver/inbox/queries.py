@@ -32,11 +32,14 @@ FEW: Final = 10_000
 _BY_TIME: Final = "consumer_name,queue_id,accepted_at,"
 # Otherwise, the numbers can be a day old.
 _FRESH: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
-SIZES: Final = Statement(
+_SIZES_OF: Final = (
     "SELECT TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES"
-    " WHERE TABLE_SCHEMA = DATABASE()"
-    " AND TABLE_NAME IN ('receiver_inbox', 'receiver_task_views', 'receiver_quarantine')"
+    " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN"
 )
+_OF_EVENTS: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
+_OF_TASKS: Final = ("receiver_outbox", "receiver_revocations", "receiver_bodies", "receiver_control")
+SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS}")
+_ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS}")
 
 
 class TooLarge(Exception):
@@ -151,7 +154,7 @@ class Queries:
         async def work(tx: Transaction) -> Tables:
             await tx.execute(_FRESH)
             ((now,),) = await tx.fetch(event_sql.NOW)
-            sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(SIZES)}
+            sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
             indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
             return Tables(now, sizes, any(one.startswith(_BY_TIME) for one in indexes))
 

@@ -30,18 +30,22 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
     try:
         async with asyncio.timeout(ANSWER_S):
             due = await client.count_due_tasks()
-        return by_queue_name(due, handler.queues_by_capability())
+        return by_queue_name(due, dict.fromkeys(handler.handlers) | handler.queues_by_capability())
     except (OrbitError, TimeoutError):
         return None
 
 
-def by_queue_name(due: DueTasks, queues: Mapping[Capability, str]) -> dict[str, int]:
-    """Add up the counts. An empty queue has 0, so that an autoscaler can tell it from a missing answer."""
-    counts = dict.fromkeys(queues.values(), 0)
+def by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
+    """Add up the counts. An empty queue has 0, so that an autoscaler can tell it from a missing answer.
+
+    A task whose queue is None, such as the notice of a revocation, is for any worker, and is not counted.
+    """
+    counts = {name: 0 for name in queues.values() if name is not None}
     for kind in due.kinds:
         capability = Capability(
             handler=kind.handler, handler_version=kind.handler_version, payload_version=kind.payload_version
         )
         name = queues.get(capability, UNKNOWN)
-        counts[name] = counts.get(name, 0) + kind.count
+        if name is not None:
+            counts[name] = counts.get(name, 0) + kind.count
     return counts

@@ -48,6 +48,7 @@ def runs_at_the_end(shop):
     return sorted(name for (name,) in query(shop.inbox, "SELECT name FROM runs"))
 
 
+@pytest.mark.long
 def test_tasks_run_before_the_migration_and_the_new_uses_work_after_it_without_a_restart(shop):
     expected = send(shop, "in Orbit")
     shop.run_until(len(RUNS), "receiver_outbox WHERE state = 'submitted'", "receiver", "consume")

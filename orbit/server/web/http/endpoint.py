@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
     from orbit.protocol.json.strict import Value
     from orbit.server.platform import Platform
-    from orbit.server.tally import Tally
 
 _log = get_logger(__name__)
 
@@ -203,16 +202,20 @@ async def answer(endpoint: Endpoint, request: Request) -> Response:
         code = refused.code.value
         response = error_response(refused, request_id)
     seconds = time.monotonic() - started
-    tally: Tally = request.app.state.platform.tally
-    tally.answered(response.status_code, seconds)
-    _log.info(
-        "request",
-        request_id=request_id,
-        operation=endpoint.name,
-        status=response.status_code,
-        code=code,
-        ms=round(seconds * 1000, 1),
-    )
+    platform: Platform = request.app.state.platform
+    platform.tally.answered(response.status_code, seconds)
+    fields = {
+        "request_id": request_id,
+        "operation": endpoint.name,
+        "status": response.status_code,
+        "code": code,
+        "ms": round(seconds * 1000, 1),
+    }
+    # An embedded node writes into its worker's log, where the worker's own requests would bury the tasks' lines.
+    if code is None and platform.parent_token is not None:
+        _log.debug("request", **fields)
+    else:
+        _log.info("request", **fields)
     return response
 
 

@@ -79,13 +79,14 @@ async def test_a_hostile_cause_stays_text_on_each_page_and_in_the_shell(node, pl
                 assert await link.count() == 1
 
 
-async def test_no_choice_for_a_review_runs_as_it_is_pasted(node, platform_dsn, model):
+async def test_only_the_retry_of_a_review_runs_as_it_is_pasted(node, platform_dsn, model):
     await add_ended(platform_dsn, model, range(1), state=REVIEW)
     (task_id,) = await ids_in_review(platform_dsn)
     page = await page_of(node, platform_dsn, f"find?id={task_id}")
     choices = [html.unescape(one) for one in re.findall(r"orbit task (?:retry|resolve)[^<]*", page)]
     assert len(choices) == 4
-    for command in choices:
+    assert await shell(choices[0]) == ["task", "retry", task_id]
+    for command in choices[1:]:
         assert await shell(command) == []
         filled = re.sub("<.*?>", "x", command)
         assert await shell(filled) == shlex.split(filled)[1:]
