@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from bench.orbit import Orbit
 
 SEPARATE: Final = "node, worker and receiver at rest"
-EMBEDDED: Final = {1: 5, 2: 8, 4: 8}
-"""The limit for the statements of each worker in a second, by the number of workers."""
+EMBEDDED: Final = {1: 8, 2: 11, 4: 11}
+"""The limit for the statements of each worker in a second, by the number of workers. Three are for Celery's control."""
 SETTLE_S: Final = 5.0
 """After a task, the pauses between polls need some seconds to reach their full length."""
 

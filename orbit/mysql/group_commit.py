@@ -2,7 +2,7 @@
 
 A durable COMMIT and a round trip take the same time for one command as for twenty. If no transaction is in progress, a
 command starts at once and alone. Only directly after a transaction, a group can wait a few milliseconds for the next
-commands of those that have just got their answers (`rhythm`).
+commands of those that have just got their answers (`rhythm`). A caller can also allow a wait (`linger_s`).
 
     verdict = await commits.run(decide, queue_id, command, keys=(attempt_id,), budget_s=5)
 
@@ -131,6 +131,7 @@ class GroupCommit:
         budget_s: float,
         alone: Alone[V] | None = None,
         followed: bool = True,
+        linger_s: float = 0.0,
     ) -> V:
         """Run a command with `work`, together with others of the same `work` and `scope`. Return its verdict.
 
@@ -138,7 +139,7 @@ class GroupCommit:
         that the command adds to the statements. `budget_s` is its time limit in seconds, including the wait. `alone`
         handles the command if it is the only one, or if its group failed. Without `alone`, `work` does this too, and
         repeats it after a lost race or connection. `followed` means that the caller usually has another command after
-        this one; see `rhythm`.
+        this one; see `rhythm`. For `linger_s`, the command waits for others, unless one of them is in a hurry.
 
         Raises the command's verdict if it is an exception, NotCommitted and CommitUnconfirmed. Cancelling one caller
         does not affect the others. A command that still waits is then removed. If it is in progress, its outcome is
@@ -151,7 +152,7 @@ class GroupCommit:
         deadline = now + budget_s
         await self._enter(deadline)
         verdict: asyncio.Future[V] = loop.create_future()
-        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, followed)
+        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, followed, linger_s)
         try:
             self._join(work, scope, waiting)
             return await waiting.verdict

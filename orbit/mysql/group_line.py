@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
-from orbit.mysql.rhythm import Rhythm
+from orbit.mysql.rhythm import ENOUGH, Rhythm
 
 _QUIET_TURNS: Final = 4
 """A command needs a few turns of the event loop from the socket to its group."""
@@ -26,7 +26,8 @@ one."""
 class Waiting(Generic[C, V]):
     """One waiting command. `deadline` and `since` are times of the loop's clock.
 
-    `followed`: its caller usually sends another command after the verdict.
+    `followed`: its caller usually sends another command after the verdict. `linger_s`: how long it can afford to wait
+    for others.
     """
 
     command: C
@@ -37,6 +38,7 @@ class Waiting(Generic[C, V]):
     verdict: asyncio.Future[V]
     alone: Alone[V] | None
     followed: bool
+    linger_s: float = 0.0
     begun: bool = False
 
 
@@ -78,7 +80,8 @@ class Line:
     async def gather(self, most: int) -> None:
         """Let other commands join, until there are `most`. Safe to cancel.
 
-        These are commands that this process has already received, and those that `rhythm` expects.
+        These are commands that this process has already received, those that `rhythm` expects, and those that arrive
+        while the others linger.
         """
         await self._let_join(most)
         while await self._another_joins(most):
@@ -95,7 +98,8 @@ class Line:
     async def _another_joins(self, most: int) -> bool:
         """Wait for another command, if one is expected. Return whether it has come."""
         loop = asyncio.get_running_loop()
-        pause_s = self.rhythm.pause_s(loop.time(), len(self.waiting))
+        expected_s = self.rhythm.pause_s(loop.time(), len(self.waiting))
+        pause_s = max(expected_s, self._linger_s(loop.time()))
         if pause_s == 0 or len(self.waiting) >= most:
             return False
         self._joined = joined = loop.create_future()
@@ -105,8 +109,15 @@ class Line:
         finally:
             timer.cancel()
             self._joined = None
-        self.rhythm.waited(joined=came)
+        if expected_s:
+            self.rhythm.waited(joined=came)
         return came
+
+    def _linger_s(self, now: float) -> float:
+        """Return how much longer all waiting commands can afford to wait."""
+        if len(self.waiting) >= ENOUGH:
+            return 0.0
+        return min((one.since + one.linger_s - now for one in self.waiting), default=0.0)
 
     def next(self, most: int, size_bytes: int) -> list[Waiting[Any, Any]]:
         """Remove the next group from the waiting commands, and return it, oldest first."""

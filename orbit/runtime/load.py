@@ -2,14 +2,14 @@
 
 A rate cannot show load, because a chain of quick steps has a high rate too, and each wait would only slow it down. So
 the caller tells load by a fact, such as that no worker has a free slot. If a wait starves the system, that fact ends,
-and the waits begin at zero again. So they can only waste a small share of the time.
+and the waits begin at zero again. So a short burst hardly waits.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-SHARE: Final = 0.2
+SHARE: Final = 0.5
 
 
 class Load:

@@ -177,6 +177,7 @@ async def _work(
         gate_of(app).revoked = revoked = Revoked(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
+        monitor.relay.activity.has_backlog = lambda: worker_of(app).has_backlog
         monitor.stalled = stalled = lambda: app.health.stalled
         _log.info("working", tasks=len(app.taken()), concurrency=app.concurrency, processes=registry_of(app).processes)
         async with AsyncExitStack() as stack:

@@ -148,13 +148,7 @@ async def consume(
         )
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        relay = Relay(
-            client,
-            lanes,
-            _never if settings.embedded else check.gone.removed_until,
-            shutdown.drain,
-            count_results=tally.outcomes.total,
-        )
+        relay = Relay(client, lanes, _never if settings.embedded else check.gone.removed_until, shutdown.drain)
         tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
         loss = LossWatch(

@@ -93,7 +93,7 @@ class Monitor:
         self._quarantined = Recent(self._count, every_s=COUNT_EVERY_S)
         self.waiting = Recent(count_waiting, every_s=COUNT_EVERY_S)
         """The due tasks by queue name, or None if they are not known."""
-        self._relay = relay
+        self.relay = relay
         self._more_checks: dict[str, Callable[[], str | None]] = {}
         self.stalled: Callable[[], str | None] = lambda: None
         """Returns why another part of the process needs a restart, or None."""
@@ -190,7 +190,7 @@ class Monitor:
 
     def _of_outbox(self, summary: Summary | None) -> Iterator[Metric]:
         yield metrics.counter(
-            "receiver_outbox_submitted_total", "Tasks of the outbox that Orbit has accepted.", self._relay.submitted
+            "receiver_outbox_submitted_total", "Tasks of the outbox that Orbit has accepted.", self.relay.submitted
         )
         if summary is not None:
             yield metrics.gauge(

@@ -3,9 +3,8 @@
 By the clock, each pause is a quarter of the time since a row was last found, or written in this process. Announcements
 are only a hint. If the clock finds a row first, the relay goes by the clock again, until an announcement finds one.
 
-Two kinds of load make the pauses longer, by the rule of `Load`. Tasks can come faster than results, so that they would
-only wait in Orbit; senders that wait for their results cannot keep this up. Or results come without new rows, and
-the server commits one transaction after the other, as while an embedded Orbit works off its tasks.
+While the worker of this process has a backlog, a new task would only wait in Orbit. So the pauses grow, by the rule of
+`Load`, and the commits of an embedded Orbit end none of them. A worker with a free slot has its own relay.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.02
 """An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
-UNDER_LOAD_S: Final = 0.1
+UNDER_LOAD_S: Final = 0.2
 ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 
@@ -40,15 +39,12 @@ def note_write() -> None:
 
 
 class Activity:
-    """The pauses of one relay. `count_results` returns how many results its receiver has had so far."""
+    """The pauses of one relay."""
 
-    def __init__(self, count_results: Callable[[], int] = lambda: 0) -> None:
-        self._count_results = count_results
-        self._results = self._results_at_last_row = 0
-        self._tasks = Load(UNDER_LOAD_S)
-        self._other_commits = Load(UNDER_LOAD_S)
-        self._server_busy = False
-        """Whether a COMMIT was announced before the last pause could end."""
+    def __init__(self) -> None:
+        self.has_backlog: Callable[[], bool] = lambda: False
+        """Whether tasks wait for the worker of this process."""
+        self._load = Load(UNDER_LOAD_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         self._announcement: asyncio.Future[None] | None = None
@@ -88,13 +84,12 @@ class Activity:
         finally:
             _listeners.discard(listener)
 
-    async def pause(self, rows: int = 0) -> None:
-        """Wait until the next poll, after one that has found so many rows. Safe to cancel."""
+    async def pause(self) -> None:
+        """Wait until the next poll. Safe to cancel."""
         begun = time.monotonic()
-        self._note_load(begun, rows)
+        await self._wait_under_load(begun)
         with suppress(TimeoutError):
-            while (left_s := begun + max(self._tasks.wait_s, self._pause_s(begun)) - time.monotonic()) > 0:
-                self._server_busy = self._announcement is not None
+            while (left_s := begun + self._pause_s(begun) - time.monotonic()) > 0:
                 self._changed.clear()
                 async with asyncio.timeout(left_s):
                     await self._changed.wait()
@@ -103,22 +98,18 @@ class Activity:
         if announcement is not None:
             announcement.set_result(None)
 
-    def _note_load(self, now: float, rows: int) -> None:
-        before, self._results = self._results, self._count_results()
-        # A single row can be the next step of a chain, whose results another receiver gets.
-        self._tasks.note(now, loaded=rows > max(1, self._results - before))
-        if rows:
-            self._results_at_last_row = self._results
-        # A step of a chain also causes several commits, but only one result.
-        working_off = self._results - self._results_at_last_row > 1
-        self._other_commits.note(now, loaded=self._server_busy and working_off)
+    async def _wait_under_load(self, begun: float) -> None:
+        """The worker has another thread, so this asks it again and again."""
+        while (loaded := self.has_backlog()) and (left_s := begun + self._load.wait_s - time.monotonic()) > 0:
+            await asyncio.sleep(min(left_s, GAP_S))
+        self._load.note(time.monotonic(), loaded=loaded)
 
     def _pause_s(self, begun: float) -> float:
         by_clock_s = _quarter(begun - max(self._found_at, self._written_at))
         if self._announcement is None:
             return ANNOUNCED_S if self._announcing and not self._missed else by_clock_s
         # A relay that has never had a row may have no use for the outbox, so it does not follow a busy server.
-        gap_s = max(GAP_S, self._other_commits.wait_s) if self._found_at or self._by_clock else LONGEST_S
+        gap_s = GAP_S if self._found_at or self._by_clock else LONGEST_S
         return min(gap_s, by_clock_s if self._missed else _quarter(begun - self._written_at))
 
 

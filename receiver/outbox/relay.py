@@ -54,7 +54,6 @@ class Relay:
     """Submits the tasks of the client's queue. Any number of relays can share a table.
 
     `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
-    `count_results` returns how many results the receiver has had so far.
     """
 
     def __init__(
@@ -63,7 +62,6 @@ class Relay:
         lanes: LanePool,
         removed_until: Callable[[], Awaitable[str | None]],
         draining: asyncio.Event,
-        count_results: Callable[[], int] = lambda: 0,
     ) -> None:
         self._client = client
         self._lanes = lanes
@@ -71,7 +69,7 @@ class Relay:
         self._draining = draining
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
-        self.activity = Activity(count_results)
+        self.activity = Activity()
         self._sending: set[asyncio.Task[None]] = set()
         self._most = SUBMIT_MAX
         self._failures = 0
@@ -110,7 +108,7 @@ class Relay:
             if not claimed:
                 self._failures = 0  # another instance or a person has dealt with the rows
             if claimed < self._most:
-                await self.activity.pause(claimed)
+                await self.activity.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
             # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.passes:

@@ -70,7 +70,7 @@ class Revoked:
         """
         while True:
             try:
-                found = await self._calls.call(lookup)
+                found = await self._calls.call_soon(lookup)  # tasks that start together need one query
             except NotCommitted as error:
                 if not self._in_use:
                     return None

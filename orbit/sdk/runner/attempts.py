@@ -89,6 +89,8 @@ class Attempts:
         self._tally = Tally(self.changes.notify)
         self._live: dict[Identity, Live] = {}
         self._tasks: dict[asyncio.Task[Execution], Live] = {}
+        self.has_backlog = False
+        """Whether a report has started a task, and no place has been free since. Any thread can read this."""
         self.defect: BaseException | None = None
         """An error in the runner itself, after which it must end."""
 
@@ -185,6 +187,7 @@ class Attempts:
 
     def _take_started(self, started: StartedTask, asked_at: float) -> None:
         """Accept an attempt that takes the place of the one whose report has started it."""
+        self.has_backlog = True
         self._tally.count(assigned=1)
         execution = self._execution(started, started.start.lease.ends_at() or asked_at)
         self._run(replace(execution, started=started.start, start_asked_at=asked_at))
@@ -261,6 +264,8 @@ class Attempts:
 
     def _ended(self, task: asyncio.Task[Execution]) -> None:
         live = self._tasks.pop(task)
+        if len(self._tasks) < self._concurrency:
+            self.has_backlog = False
         if not live.running:
             del self._live[live.identity]
         if not task.cancelled() and (error := task.exception()) is not None:

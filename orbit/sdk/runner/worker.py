@@ -62,6 +62,10 @@ class Worker:
         return RunnerCounts() if self._attempts is None else self._attempts.counts
 
     @property
+    def has_backlog(self) -> bool:
+        return self._attempts is not None and self._attempts.has_backlog
+
+    @property
     def ended(self) -> bool:
         return self._ended.is_set()
 

@@ -49,7 +49,7 @@ async def renew(platform: Platform, session: Session, message_id: str, attempt: 
 
 
 async def finish(
-    platform: Platform, session: Session, message_id: str, report: Finish, *, claims: bool = True
+    platform: Platform, session: Session, message_id: str, report: Finish, *, claims: bool = True, linger_s: float = 0.0
 ) -> CommandResult | ResultWithNext:
     """Record the outcome that a worker reports. Without `claims`, `start_next` only finds an earlier start.
 
@@ -61,7 +61,8 @@ async def finish(
     IDEMPOTENCY_CONFLICT, STATE_CONFLICT for CANCELLED when nobody asked for it; and the errors of `GroupCommit.run`.
     """
     command = await finish_of(session.instance_id, message_id, report, platform.limits)
-    return await _in_group(platform, Asked(platform, session, command, report, claims=claims and report.start_next))
+    asked = Asked(platform, session, command, report, claims=claims and report.start_next)
+    return await _in_group(platform, asked, linger_s)
 
 
 async def resume(platform: Platform, session: Session, attempt: Attempt) -> Lease:
@@ -84,7 +85,7 @@ async def _rule(platform: Platform, asked: Asked) -> CommandResult:
     return result
 
 
-async def _in_group(platform: Platform, asked: Asked) -> CommandResult | ResultWithNext:
+async def _in_group(platform: Platform, asked: Asked, linger_s: float = 0.0) -> CommandResult | ResultWithNext:
     command = asked.command
     size = 0 if asked.report is None or asked.report.result is None else len(asked.report.result)
     # A renewal only locks the attempt, not the task.
@@ -100,6 +101,7 @@ async def _in_group(platform: Platform, asked: Asked) -> CommandResult | ResultW
                 keys=(command.attempt.attempt_id, (command.instance_id, command.message_id)),
                 # The result is written three times: to the task, the attempt and the event.
                 size=size,
+                linger_s=linger_s,
                 budget_s=platform.limits.transaction_s,
             )
         except NotCommitted as error:

@@ -49,6 +49,9 @@ ASSIGN: Final = "task.assign"
 CANCEL: Final = "task.cancel"
 SOON: Final = 0.1
 """When to try again to get tasks that other transactions had locked, as a share of `Limits.node_poll_s`."""
+LINGER_S: Final = 0.01
+LINGER_SHARE: Final = 0.2
+"""The longest wait of a report for others, and as a share of its task's time, so that short tasks lose little."""
 
 _log = get_logger(__name__)
 
@@ -83,6 +86,8 @@ class Worker:
         self._started: set[str] = set()
         self._ended: set[str] = set()
         """What the worker has started and ended since the last look began."""
+        self._running_since: dict[str, float] = {}
+        """When each attempt was started that a report has asked for. So there is none unless tasks have waited."""
         self._unconfirmed = False
         """The COMMIT of a claim is not confirmed, and may still be in progress."""
         self._look_again_at = 0.0
@@ -137,13 +142,17 @@ class Worker:
         may_find = (self._full or self._pushing.locked()) and not self._platform.draining.is_set()
         needs_own_claim = self._session.key_walk.keys_wait or (self._carried is not None and self._carried.limited)
         claims = report.start_next and may_find and not needs_own_claim
+        linger_s = self._linger_s(report.attempt) if claims else 0.0
         # A report that claims leaves no room for the pusher to fill.
         with self._changing(report.attempt, set() if claims else self._ending):
-            answer = await attempts.finish(self._platform, self._session, message_id, report, claims=claims)
+            answer = await attempts.finish(
+                self._platform, self._session, message_id, report, claims=claims, linger_s=linger_s
+            )
             result = answer.result if isinstance(answer, ResultWithNext) else answer
             self._carry(result.lease)
             if isinstance(answer, ResultWithNext):
                 self._carry(answer.next.start.lease)
+                self._running_since[answer.next.attempt.attempt_id] = asyncio.get_running_loop().time()
         if isinstance(answer, ResultWithNext):
             try:
                 await check_spliced(answer.next.task.payload, "body.next.task.payload", self._platform.limits)
@@ -153,6 +162,12 @@ class Worker:
             else:
                 return
         await reply(result)
+
+    def _linger_s(self, attempt: Attempt) -> float:
+        """In a backlog, a report waits for those of the other slots, for a share of the time that its task took."""
+        now = asyncio.get_running_loop().time()
+        took_s = now - self._running_since.pop(attempt.attempt_id, now)
+        return min(LINGER_S, LINGER_SHARE * took_s) if self._running_since else 0.0
 
     async def push_all(self, push: Push) -> None:
         """Push cancellations, and assign tasks while the worker has capacity. Raises ApiError SESSION_FENCED."""
@@ -249,6 +264,7 @@ class Worker:
         self._ended.clear()
         situation = await situations.look(self._platform, self._session, after_claims=self._unconfirmed)
         situation = self._since_look(situation)
+        self._running_since = {one: at for one, at in self._running_since.items() if one in situation.held}
         if not self._confirmed:
             return None
         await self._cancel(situation, push)

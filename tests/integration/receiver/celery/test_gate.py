@@ -95,6 +95,7 @@ async def test_an_unknown_signal_is_refused(jobs, shop):
     assert not await shop.sql("SELECT 1 FROM receiver_revocations")
 
 
+@pytest.mark.long
 async def test_terminate_stops_a_running_task_without_a_review_or_another_attempt(jobs, shop, work):
     results = {name: await to_thread(jobs.endless.delay, name) for name in ("TERM", "KILL", "USR1")}
     async with work(3):

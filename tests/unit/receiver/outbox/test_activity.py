@@ -2,8 +2,6 @@
 
 import asyncio
 import time
-from functools import partial
-from itertools import count
 
 import pytest
 
@@ -64,30 +62,17 @@ async def test_after_a_row_that_was_not_announced_the_clock_counts_until_one_is(
         await asyncio.wait_for(relying.pause(), 0.05)
 
 
-@pytest.fixture
-def endless_under_load(monkeypatch):
+async def test_in_a_backlog_not_an_announcement_but_a_free_slot_ends_the_pause(monkeypatch):
+    async def poll():
+        for _ in range(4):
+            await asyncio.gather(one.announce(), one.pause())
+
     monkeypatch.setattr(activity, "UNDER_LOAD_S", HOUR_S)
     monkeypatch.setattr(load, "SHARE", 1e9)
-
-
-async def poll(rows_of_each, results):
-    """Go through polls that find so many rows, each after so many results, on a server that commits all the time."""
-    one = Activity(partial(next, count(results, results)))
+    one = Activity()
     one.found()
-    for rows in rows_of_each:
-        await asyncio.gather(one.announce(), one.pause(rows))
-
-
-@pytest.mark.usefixtures("endless_under_load")
-@pytest.mark.parametrize("rows", [5, 0], ids=["more tasks than results", "only results"])
-async def test_under_load_an_announcement_does_not_end_the_pause(rows):
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(poll([rows] * 4, results=2), 0.2)
-
-
-@pytest.mark.usefixtures("endless_under_load")
-@pytest.mark.parametrize(
-    ("rows", "results"), [(1, 0), (32, 32), (0, 0)], ids=["a chain", "senders that wait for results", "other commits"]
-)
-async def test_without_load_each_announcement_ends_the_pause(rows, results):
-    await asyncio.wait_for(poll([rows] * 4, results), DEADLINE_S)
+    one.has_backlog = lambda: True
+    polling = asyncio.create_task(poll())
+    assert not (await asyncio.wait([polling], timeout=0.2))[0]
+    one.has_backlog = lambda: False
+    await asyncio.wait_for(polling, DEADLINE_S)
