@@ -100,7 +100,10 @@ class Activity:
 
     async def _wait_under_load(self, begun: float) -> None:
         """The worker has another thread, so this asks it again and again."""
-        while (loaded := self.has_backlog()) and (left_s := begun + self._load.wait_s - time.monotonic()) > 0:
+        while loaded := self.has_backlog():
+            left_s = begun + self._load.wait_s - time.monotonic()
+            if left_s <= 0:
+                break
             await asyncio.sleep(min(left_s, GAP_S))
         self._load.note(time.monotonic(), loaded=loaded)
 

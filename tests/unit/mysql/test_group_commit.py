@@ -533,3 +533,13 @@ async def test_only_a_limited_number_of_rhythms_is_remembered() -> None:
     for number in range(2_000):
         await commits.run(echo, str(number), number, budget_s=SOON)
     assert len(commits._rhythms) < 1_000
+
+
+async def test_a_command_lingers_until_one_comes_that_is_in_a_hurry() -> None:
+    pool = Pool()
+    commits = groups(pool)
+    lingering = await begin(commits, [1, 2], linger_s=3600)
+    assert not (await asyncio.wait(lingering, timeout=0.05))[0]
+    await asyncio.gather(*lingering, *await begin(commits, [3]))
+    await asyncio.gather(*await begin(commits, [4], linger_s=0.001))
+    assert pool.committed == [[1, 2, 3], [4]]

@@ -129,7 +129,8 @@ async def test_a_rejected_task_goes_on_beyond_its_attempts(jobs, shop):
     assert (result.result, jobs.lines("redelivered")) == ("at last", ["False"] + ["True"] * 12)
 
 
-async def test_a_message_that_celery_drops_is_a_failure_with_a_bounded_traceback(jobs, shop):
+async def test_a_message_that_celery_drops_is_a_failure_with_a_bounded_traceback(jobs, shop, caplog):
+    caplog.set_level("CRITICAL", "celery.app.trace")  # pytest-xdist cannot pass on half of a surrogate pair
     dropped = await to_thread(jobs.dropping.delay)
     refused = await to_thread(jobs.remind.apply_async, ("pickled",), serializer="pickle")
     event, _ = await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
