@@ -140,7 +140,7 @@ if TYPE_CHECKING:
         new_worker_message_id,
         new_worker_registration,
     )
-    from orbit.sdk.worker.lease import WorkerLease, WorkerResult
+    from orbit.sdk.worker.lease import StartedTask, WorkerLease, WorkerResult
 else:
     # A module that only needs WorkerFailure must not wait for the HTTP client and the WebSockets.
     __getattr__, __dir__ = lazy_exports(
@@ -199,7 +199,7 @@ else:
             "orbit.sdk.worker.connection": (
                 "WorkerConnection WorkerRegistration new_worker_message_id new_worker_registration"
             ),
-            "orbit.sdk.worker.lease": "WorkerLease WorkerResult",
+            "orbit.sdk.worker.lease": "StartedTask WorkerLease WorkerResult",
         },
     )
 
@@ -296,6 +296,7 @@ __all__ = [
     "Secret",
     "SessionRefused",
     "Skipped",
+    "StartedTask",
     "StopReason",
     "SubmitResult",
     "SubmitTask",

@@ -34,9 +34,12 @@ class AppGate:
         """Return what can revoke a task."""
         return Lookup(key, (target("key", key),), reach_s=0) if key else None
 
-    async def admit(self, task: AssignedTask) -> Word | None:
+    async def check(self, task: AssignedTask) -> Word | None:
         """Withdraw a revoked task. Safe to cancel."""
         return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
+
+    async def admit(self, task: AssignedTask) -> Word | None:
+        """Let every task pass."""
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Do nothing, because `cancel` does not stop a running task."""

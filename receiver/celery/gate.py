@@ -90,11 +90,11 @@ class CeleryGate(AppGate):
         return Lookup(key or "", revoking.targets_in(headers), reach_s)
 
     async def admit(self, task: AssignedTask) -> Word | None:
-        """Withdraw a revoked task, and give an early one back to Orbit. Safe to cancel."""
+        """Give an early task back to Orbit. Safe to cancel."""
         if self._revokes_only_running(task):
             return Returned(None)
-        if (withdrawn := await super().admit(task)) is not None or (pace := self._pace_of(task)) is None:
-            return withdrawn
+        if (pace := self._pace_of(task)) is None:
+            return None
         now = time.monotonic()
         if not self._may_stay(task, pace, now):
             delay_ms = min(math.ceil(1000 * pace.take_turn(now)), RETRY_AFTER_MS_MAX)
@@ -106,7 +106,7 @@ class CeleryGate(AppGate):
             await asyncio.sleep(wait_s)
         finally:
             self._waiting_in_slots -= 1
-        return await super().admit(task)
+        return await self.check(task)
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Note a running task. As in Celery, only one in a child process can be terminated."""

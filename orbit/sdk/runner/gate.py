@@ -13,8 +13,11 @@ if TYPE_CHECKING:
 class Gate(Protocol):
     """Stands between a confirmed start and the handler. Only for the event loop's thread; not for applications."""
 
+    async def check(self, task: AssignedTask) -> Word | None:
+        """Return None to go on, or else the attempt's outcome. It runs beside the start, so it may change nothing."""
+
     async def admit(self, task: AssignedTask) -> Word | None:
-        """Return None to call the handler, or else the attempt's outcome. It is cancelled if the attempt must stop."""
+        """The same, after the start and just before the handler. Both are cancelled if the attempt must stop."""
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Note that the handler was called."""

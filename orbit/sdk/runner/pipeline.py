@@ -122,6 +122,8 @@ class Pipeline:
             self._tally.count(**_left_behind(execution))
             live.settle()
             live.cancel_renewing()
+            if live.checking is not None:
+                live.checking.cancel()
 
     async def _reserve(self, execution: Execution) -> Execution:
         """Wait for a free place while enough of the lease is left."""
@@ -152,6 +154,9 @@ class Pipeline:
         async def start(connection: WorkerConnection) -> WorkerResult:
             nonlocal called_at
             called_at = lease_clock.now()
+            # Each try of a start has a new check, because it can come much later than the one before.
+            if self._gate is not None and (live.checking is None or live.checking.done()):
+                live.checking = asyncio.create_task(self._gate.check(execution.task), name=f"orbit-runner-check {live}")
             return await connection.start(execution.start_id, live.attempt)
 
         try:
@@ -190,7 +195,11 @@ class Pipeline:
         def must_stop() -> bool:
             return live.asked or live.over or live.stopped is not None or lease_clock.now() >= live.deadline
 
-        asking = asyncio.create_task(self._gate.admit(execution.task), name=f"orbit-runner-gate {live}")
+        async def ask(gate: Gate) -> Word | None:
+            refusal = await (live.checking or gate.check(execution.task))
+            return refusal or await gate.admit(execution.task)
+
+        asking = asyncio.create_task(ask(self._gate), name=f"orbit-runner-gate {live}")
         asking.add_done_callback(lambda _: live.changes.notify())
         try:
             while not (asking.done() or must_stop()):

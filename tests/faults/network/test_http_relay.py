@@ -152,7 +152,7 @@ async def test_submit_repeats_by_itself_and_gives_one_task(scene: Scene) -> None
 
 
 def test_no_operation_is_missing() -> None:
-    reading = ("get_", "list_", "find_", "read_", "open_", "dial_")
+    reading = ("get_", "list_", "find_", "count_", "read_", "open_", "dial_")
     changing = {
         name
         for name, member in inspect.getmembers(OrbitClient, inspect.iscoroutinefunction)

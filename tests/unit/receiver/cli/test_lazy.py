@@ -119,7 +119,7 @@ def test_the_work_of_a_command_takes_exactly_its_options(command):
     taken = list(inspect.signature(work).parameters)
     if hasattr(work, "__wrapped__"):
         del taken[0]  # `with_settings` passes it
-    assert set(taken) == {one.name for one in command.params} - {"log_level"}
+    assert set(taken) == {one.name for one in command.params if one.expose_value} - {"log_level"}
 
 
 def test_tail_offers_as_many_earlier_events_as_it_reads():
