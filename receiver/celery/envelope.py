@@ -44,6 +44,11 @@ def with_defaults(message: Message) -> Message:
     return _replace_steps(message, _EMPTY_STEPS, _NULL_STEPS) | {"headers": _DEFAULT_HEADERS | message["headers"]}
 
 
+def may_have_steps(message: Message) -> bool:
+    """Whether a chain, a link or a chord can follow a stored message. Only one in JSON can tell that none does."""
+    return not str(message.get("body")).endswith(_EMPTY_STEPS)
+
+
 def _replace_steps(message: Message, old: str, new: str) -> Message:
     """Change only the end of the text, so that no argument is decoded and encoded again."""
     if message["content-type"] == "application/json" and message["body"].endswith(old):

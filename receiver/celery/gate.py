@@ -19,9 +19,10 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
-from receiver.celery import revoking
+from receiver.celery import envelope, revoking
 from receiver.celery.messages import PAYLOAD_VERSION, message_in
 from receiver.celery.rates import Pace
+from receiver.outbox.activity import note_write
 from receiver.outbox.keys import is_derived
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Lookup
@@ -120,6 +121,8 @@ class CeleryGate(AppGate):
     def ended(self, call: AnyCall) -> Word | None:
         """A terminated task is revoked, and needs no review, unless it has come to an outcome of its own."""
         running = self._running.pop(call, None)
+        if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
+            note_write()  # a child cannot tell the relay that it has sent the next step
         if running and running.terminate_signal and isinstance(call.word, Broke | Uncalled):
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.word
