@@ -10,28 +10,30 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from bench.harness.agent import ROOT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
 RESULTS: Final = ROOT / "bench" / "results"
 PAGE: Final = ROOT / "docs" / "benchmarks.md"
 PLOTS: Final = ROOT / "docs" / "benchmarks"
 BEGIN, END = "<!-- made by python -m bench.report -->\n", "<!-- end -->\n"
 SHOWN: Final = {
-    "roundtrip": ("32 at a time", "32 at a time, child processes", "idle, 50 ms between orders, child processes"),
-    "worker": ("concurrency 8", "concurrency 32", "idle, submit to handler"),
-    "application": ("100 kinds, 8 slots",),
-    "handler": ("text", "ORM", "Core, reference without views"),
-    "django_handler": ("text", "ORM"),
-    "children": (
-        "empty tasks, 8 slots",
-        "tasks that compute, 2 slots",
-        "a quick task, processes",
-        "a quick task, threads",
-    ),
-    "scale": ("one queue", "four queues"),
+    "application": ("beside Celery on Redis", "beside django-tasks-db", "idle, one task"),
+    "exactly_once": ("one small argument",),
+    "roundtrip": ("32 at a time, child processes", "idle, 50 ms between orders, child processes"),
+    "worker": ("concurrency 8", "concurrency 32"),
+    "handler": ("text",),
+    "django_handler": ("ORM",),
     "start": ("django.setup()",),
+    "idle": ("embedded, 1 at rest",),
 }
 """The cases of each benchmark that help a user to decide. The others are for those who work on that code."""
+LOAD: Final = (
+    ("statements for a task of `application`, without its sender's", "application", "values", "statements"),
+    ("COMMITs among them", "application", "values", "commits"),
+    ("milliseconds of MySQL's CPU time for that task, with its sender's", "application", "cpu_ms", "mysqld"),
+    ("statements a second of a single worker at rest", "idle", "values", "statements/s"),
+)
+"""Figures without a reference: their text, their benchmark, and their place in the samples of its first shown case."""
 
 
 class Line(NamedTuple):
@@ -59,13 +61,18 @@ def shown(files: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _only(file: dict[str, Any], cases: Sequence[str]) -> dict[str, Any]:
-    results = [one | {"lines": [line for line in one["lines"] if line["case"] in cases]} for one in file["results"]]
-    return file | {"results": results}
+    return file | {"results": [one for one in file["results"] if one["case"] in cases]}
 
 
 def lines(files: Iterable[dict[str, Any]]) -> list[Line]:
-    """The comparisons of the files, in their order."""
-    return [_line(file["file"], one, line) for file in files for one in file["results"] for line in one["lines"]]
+    """The comparisons of the files, in their order. One with the project's own limit tells a user nothing."""
+    return [
+        _line(file["file"], one, line)
+        for file in files
+        for one in file["results"]
+        if one["reference_name"] != "limit"
+        for line in one["lines"]
+    ]
 
 
 def _line(bench: str, result: dict[str, Any], line: dict[str, Any]) -> Line:
@@ -98,6 +105,7 @@ def table(files: Sequence[dict[str, Any]]) -> str:
         f" | **{line.middle:.2f}** ({line.worst:.2f} to {line.best:.2f}) |"
         for line in lines(files)
     ]
+    rows += ["", "| the load of an embedded Orbit on your MySQL | median |", "| --- | --- |", *_load(files)]
     machines = sorted({_machine(file["machine"]) for file in files})
     versions = sorted({file["machine"]["version"] for file in files})
     busy = max(file["machine"]["busy_before"] for file in files)
@@ -115,6 +123,13 @@ def table(files: Sequence[dict[str, Any]]) -> str:
             "",
         ]
     )
+
+
+def _load(files: Iterable[dict[str, Any]]) -> Iterator[str]:
+    results = {file["file"]: file["results"] for file in files}
+    for text, bench, part, name in LOAD:
+        if found := results.get(bench):
+            yield f"| {text} | {median(sample[part][name] for sample in found[0]['samples']['subject']):.1f} |"
 
 
 def _machine(machine: dict[str, Any]) -> str:
@@ -193,7 +208,7 @@ def main() -> None:
         PLOTS.mkdir(exist_ok=True)
         _plot_ratios(lines(files), PLOTS / "ratios.svg")
         for file in files:
-            if file["file"] == "worker":
+            if file["file"] == "worker" and any(one["case"] == "concurrency 8" for one in file["results"]):
                 _plot_cpu(file, "concurrency 8", PLOTS / "cpu.svg")
 
 

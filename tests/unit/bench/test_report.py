@@ -33,6 +33,14 @@ def test_the_table_names_both_sides_the_machine_and_the_settings() -> None:
     assert "- MySQL: 9.7" in made
 
 
+def test_a_figure_is_shown_without_the_limit_that_the_project_has_set_itself() -> None:
+    file = result("statements/s", "lower", 1, 2, 4) | {"file": "idle"}
+    samples = [{"values": {"statements/s": value}} for value in (9, 4, 5)]
+    file["results"][0] |= {"reference_name": "limit", "samples": {"subject": samples}}
+    assert "at rest | 5.0 |" in table([file])
+    assert "limit" not in table([file])
+
+
 def test_only_what_is_between_the_marks_is_replaced() -> None:
     assert insert(f"a\n{BEGIN}old\n{END}b\n", "new\n") == f"a\n{BEGIN}new\n{END}b\n"
 
@@ -44,7 +52,7 @@ def test_the_page_is_up_to_date() -> None:
 
 def test_the_page_has_exactly_the_chosen_cases() -> None:
     chosen = {(name, case) for name, cases in SHOWN.items() for case in cases}
-    assert {(line.bench, line.case) for line in lines(shown(read(RESULTS)))} == chosen
+    assert {(file["file"], one["case"]) for file in shown(read(RESULTS)) for one in file["results"]} == chosen
 
 
 def test_the_page_has_the_results_of_one_version_on_one_machine() -> None:

@@ -23,10 +23,11 @@ class Source(NamedTuple):
 
 
 ROWS = [
-    Source("roundtrip", ("32 at a time, child processes",), "tasks/s", "procrastinate"),
+    Source("application", ("beside Celery on Redis",), "tasks/s", "Redis"),
+    Source("application", ("beside django-tasks-db",), "tasks/s", "django-tasks-db"),
+    Source("application", ("idle, one task",), "p50 ms", "django-tasks-db"),
     Source("roundtrip", ("idle, 50 ms between orders, child processes",), "p50 ms", "procrastinate"),
     Source("worker", ("concurrency 8", "concurrency 32"), "tasks/s", "procrastinate"),
-    Source("application", ("100 kinds, 8 slots",), "tasks/s", "Redis"),
     Source("handler", ("text",), "events/s", "SQLAlchemy"),
     Source("django_handler", ("ORM",), "events/s", "Django"),
 ]
