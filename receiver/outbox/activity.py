@@ -24,7 +24,7 @@ SHORTEST_S: Final = 0.003
 LONGEST_S: Final = 0.8
 GAP_S: Final = 0.02
 """An announcement ends a pause no sooner, so that a server that is busy with other work makes no relay spin."""
-UNDER_LOAD_S: Final = 0.2
+UNDER_LOAD_S: Final = 0.25
 ANNOUNCED_S: Final = 5.0
 """The pause while announcements work. A row can also become due without a COMMIT, when its claim ends."""
 

@@ -57,7 +57,7 @@ DELIVER: Final = "event.deliver"
 HEARTBEATS_MISSED: Final = 2
 GATHER_S: Final = 0.05
 """How long a consumer that has work, and got as many deliveries as it could, waits for more free places at most."""
-UNDER_LOAD_S: Final = 0.2
+UNDER_LOAD_S: Final = 0.25
 """How long new deliveries wait for others at most, while all workers are busy."""
 
 _log = get_logger(__name__)
