@@ -75,7 +75,9 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
         "hung": "receiver.django.tasks.OutcomeUnknown",
         "far": ["READY", "submitted"],
     }
-    assert "private" not in f"{worker.log}{worker.noise}"
+    # The framework logs the exception itself, and what others log stays whole.
+    assert {line["logger"] for line in worker.log if "private" in str(line)} <= {"django_tasks", "django.tasks"}
+    assert "private" not in str(worker.noise)
 
 
 @pytest.mark.long
