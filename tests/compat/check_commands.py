@@ -113,7 +113,7 @@ def test_a_moved_field_and_a_changed_exit_code_are_found(tree_of, observe, tmp_p
     changed = changed_copy(
         tmp_path,
         ("orbit/cli/watch.py", '"handler", "key", "handler_version"', '"key", "handler", "handler_version"'),
-        ("orbit/cli/run.py", "fail(_sentence(error, key, if_taken))", "fail(_sentence(error, key, if_taken), 3)"),
+        ("orbit/cli/run.py", "fail(str(error))", "fail(str(error), 3)"),
     )
     after = observe(changed, "commands.py", "tasks")
     steps = observe(tree_of(NEWEST), "commands.py")["steps"]
