@@ -17,6 +17,7 @@ from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.cause import cause_of
+from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.tables import applications, attempts, audit, queues, tasks
 
 if TYPE_CHECKING:
@@ -60,7 +61,7 @@ TO_REVIEW: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ q.queue_id, SUM((SELECT 1 {_RETRY} LIMIT 1) IS NULL)
     FROM {queues} AS q JOIN {applications} AS a JOIN LATERAL (
-        SELECT task_id FROM {tasks} FORCE INDEX (ix_tasks_listed)
+        SELECT {no_skip_scan(tasks)} task_id FROM {tasks} FORCE INDEX (ix_tasks_listed)
         WHERE queue_id = q.queue_id AND application_id = a.application_id AND state = 'NEEDS_REVIEW'
         ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT {COUNTED}
     ) AS t WHERE q.queue_id IN (%s) GROUP BY q.queue_id

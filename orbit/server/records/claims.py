@@ -31,6 +31,7 @@ from orbit.protocol.worker.frames import Capability
 from orbit.server.decide.backlog import Kind, Line
 from orbit.server.decide.dispatch import AGE_S, PRIORITY_MAX
 from orbit.server.records.attempts import NOW, OPEN
+from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.ledger import NEEDED
 from orbit.server.records.tables import attempts, concurrency_permits, queue_starts, tasks
 
@@ -125,7 +126,7 @@ def page(queue_id: str, ranges: Sequence[tuple[str, str]], size: int) -> tuple[S
 
 def _priority(direction: str) -> str:
     order = ", ".join(f"{column} {direction}" for column in _ORDER.split(", "))
-    return f"""(SELECT priority FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
+    return f"""(SELECT {no_skip_scan(tasks)} priority FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
                  WHERE {_CAPABLE} AND state = 'WAITING' AND concurrency_key <=> NULL ORDER BY {order} LIMIT 1)"""
 
 

@@ -14,6 +14,7 @@ from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.causes import TO_REVIEW
+from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.subscriptions import RECEIVER
 from orbit.server.records.tables import (
     applications,
@@ -52,7 +53,7 @@ def _tasks(name: str, state: TaskState) -> str:
         JOIN LATERAL (
             SELECT COUNT(*) AS number, MIN(available_at) AS oldest
             FROM (
-                SELECT available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
+                SELECT {no_skip_scan(tasks)} available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
                 WHERE queue_id = q.queue_id AND state = '{state.value}' LIMIT {MOST}
             ) AS found
         ) AS {name}
@@ -65,7 +66,7 @@ def _deliveries(name: str, phase: Phase) -> str:
         JOIN LATERAL (
             SELECT COUNT(*) AS number, MIN(delivery_no) AS oldest
             FROM (
-                SELECT delivery_no FROM {deliveries} FORCE INDEX (ix_deliveries_phase)
+                SELECT {no_skip_scan(deliveries)} delivery_no FROM {deliveries} FORCE INDEX (ix_deliveries_phase)
                 WHERE subscription_id = s.subscription_id AND phase = {phase} LIMIT {MOST}
             ) AS found
         ) AS {name}
@@ -98,7 +99,7 @@ OLDEST: Final = Statement(
     SELECT {_LIMITED} {_age("MIN(available_at)")} FROM (
         SELECT head.available_at
         FROM c JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS p (number) JOIN LATERAL (
-            SELECT available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
+            SELECT {no_skip_scan(tasks)} available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
             WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = p.number
             ORDER BY queue_id, state, {_CAPABILITY}, concurrency_key, priority, available_at LIMIT 1
         ) AS head

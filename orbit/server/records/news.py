@@ -17,6 +17,7 @@ from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.decide.delivery import Phase
 from orbit.server.records.attempts import NOW
+from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.schedules import SOON
 from orbit.server.records.tables import attempts, deliveries, queues, schedules, subscriptions, tasks, worker_instances
 
@@ -72,6 +73,7 @@ def _over(table: Any, index: str, state: str, until: Any) -> Select[Any]:
 def _pending(phase: Phase) -> Select[Any]:
     first = (
         select(deliveries.c.delivery_no)
+        .prefix_with(no_skip_scan(deliveries))
         .with_hint(deliveries, "FORCE INDEX (ix_deliveries_phase)", "mysql")
         .where(
             deliveries.c.subscription_id == subscriptions.c.subscription_id,
@@ -93,6 +95,7 @@ def _pending(phase: Phase) -> Select[Any]:
 
 _WAITING: Final = (
     select(tasks.c.task_id, tasks.c.available_at)
+    .prefix_with(no_skip_scan(tasks))
     .with_hint(tasks, "FORCE INDEX (ix_tasks_dispatch)", "mysql")
     .where(tasks.c.queue_id == queues.c.queue_id, tasks.c.state == _word(TaskState.WAITING))
     .limit(literal_column(str(TASKS)))

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from orbit.mysql.statement import Statement
+from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.tables import applications, attempts, queues, sum_watermarks, task_sums, tasks
 
 PERIODS: Final = {"hour": (300, 12), "day": (3_600, 24)}
@@ -30,7 +31,7 @@ _OF_PAIR: Final = f"""
     FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = q.queue_id AND application_id = a.application_id
 """
 _NEWEST: Final = " UNION ALL ".join(
-    f"(SELECT state, updated_at {_OF_PAIR} AND state = '{state}'"
+    f"(SELECT {no_skip_scan(tasks)} state, updated_at {_OF_PAIR} AND state = '{state}'"
     " ORDER BY queue_id DESC, application_id DESC, state DESC, updated_at DESC LIMIT 1)"
     for state in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")
 )

@@ -23,7 +23,9 @@ from orbit.server.records.layout import table_name
 from orbit.server.services import queues
 from orbit.server.services.workers import candidates, claim, situation
 from orbit.server.services.workers.assignments import Next
+from tests.support.database import admin
 from tests.support.database.lanes import undone
+from tests.support.platform.databases import fresh_platform
 from tests.support.platform.deliveries import open_node
 from tests.support.platform.rows import sql
 from tests.support.platform.workshop import Meddling, Workshop
@@ -736,3 +738,24 @@ async def test_an_idle_worker_asks_without_a_commit(shop: Workshop) -> None:
     for _ in range(3):
         assert (await hand.ask()).assignments == ()
     assert shop.platform.pool.tally == before
+
+
+@pytest.fixture
+def own_dsn(mysql):
+    """A database whose statistics no other test has changed."""
+    with fresh_platform(mysql) as dsn:
+        yield dsn
+
+
+async def test_looks_go_by_their_indexes_where_a_skip_scan_seems_cheaper(own_dsn):
+    """It seems so for a small queue beside a larger one, and would read all tasks that wait for the key."""
+    node = open_node(own_dsn)
+    try:
+        for with_key, without in (40, 1), (1_000, 1_000), (100, 1):
+            shop = await Workshop.open(node, own_dsn)
+            await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=with_key, key="held")
+            await shop.sql(FILL, queue=shop.queue_id, start=NOW, count=without, key=None)
+        await admin.sql(own_dsn, "ANALYZE TABLE tasks")
+        assert await rows_read(shop, await shop.hire()) <= 10 + 2
+    finally:
+        await node.pool.close()
