@@ -72,6 +72,11 @@ class Live:
         """Whether its handler is running."""
         return self.call is not None and self.call.word is None
 
+    @property
+    def told(self) -> StopReason | None:
+        """Why the handler was told or asked to stop, if it was."""
+        return self.stopped or (StopReason.CANCEL_REQUESTED if self.asked else None)
+
     def notify(self) -> None:
         """Wake up all waiting tasks."""
         self.changes.notify()

@@ -10,15 +10,12 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, TypeAlias
 
 from orbit import tracing
-from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
-from orbit.protocol.worker.attempt import Disposition, Finish
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import HTTPError, OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
@@ -28,19 +25,18 @@ from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
-from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Code, Report, Withdrew, Word, judge, uncalled, unknown
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Withdrew, Word, judge, uncalled
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
+from orbit.sdk.runner.renewals import keep_renewing
+from orbit.sdk.runner.reports import Reporter
 from orbit.sdk.runner.rules import (
     AGAIN_MAX_S,
     FORCE,
     GRACE_S,
     Asked,
     Stage,
-    Then,
-    after_report,
     cleanup_s,
-    renew_at,
     why_late,
 )
 from orbit.sdk.runner.threads import Threads
@@ -86,7 +82,9 @@ class Pipeline:
         gate: Gate | None = None,
     ) -> None:
         """`take_started` gets a task that a report has started, and the time at which that was sent."""
-        self._take_started = take_started
+        self._reporter = Reporter(
+            link, tally, wants_next=lambda: not (places.draining or places.closed), take_started=take_started
+        )
         self._gate = gate
         self._cancel_task = cancel_task
         self._link = link
@@ -105,17 +103,19 @@ class Pipeline:
             execution = await self._start(execution)
             if execution.stage is Stage.RUNNING:
                 # Renewals have their own task, so that nothing else can delay them.
-                live.renewing = asyncio.create_task(self._renew(execution), name=f"orbit-runner-renewals {live}")
+                live.renewing = asyncio.create_task(
+                    keep_renewing(self._link, execution), name=f"orbit-runner-renewals {live}"
+                )
             execution = await self._admit(execution)
             execution = await self._call(execution)
             if inside and not live.running:
                 inside = False
                 self._places.leave()
-            execution = await self._confirm(execution)
+            execution = await self._reporter.confirm(execution)
             live.settle()
             # Do not cancel an operation in progress, because that would end the connection.
             await live.renewed()
-            return await self._linger(execution)
+            return await self._reporter.linger(execution)
         finally:
             if inside:
                 self._places.leave()
@@ -258,7 +258,7 @@ class Pipeline:
         """Decide the report. `word` is None if the handler has not ended."""
         live = execution.live
         live.judge()
-        told, asked = _told(execution), live.asked
+        told, asked = live.told, live.asked
         if isinstance(word, Withdrew) and word.asks and not asked and told not in TOO_LATE:
             asked = await self._ask_to_cancel(execution)
         return execution.to(Stage.REPORTING, report=judge(word, told, asked=asked), unheard=word is None)
@@ -295,90 +295,6 @@ class Pipeline:
             span=tracing.attempt(task),
         )
 
-    async def _renew(self, execution: Execution) -> None:
-        """Renew the lease until the report is confirmed or the lease is over."""
-        live, asked_at = execution.live, execution.start_asked_at
-
-        def done() -> bool:
-            return live.settled or live.over or live.asked or live.stopped in TOO_LATE
-
-        async def renew(connection: WorkerConnection) -> WorkerResult:
-            nonlocal asked_at
-            asked_at = lease_clock.now()
-            return await connection.renew(new_id(), live.attempt)
-
-        last: datetime | None = None
-        while True:
-            await live.changes.until(done, renew_at(asked_at, live.deadline))
-            try:
-                renewed = await self._link.ask(Asked.RENEW, renew, give_up=lambda _: done())
-            except GaveUp:
-                return
-            except PermanentRefusal as error:
-                if not live.settled:
-                    _log.warning("attempt %s: the lease is lost: %s", live.attempt.attempt_id, error.code)
-                    live.lost()
-                return
-            live.granted(renewed.lease)
-            until = renewed.lease.lease_until
-            if until is None or (last is not None and until <= last):
-                return  # the lease already lasts until the end of the attempt's time
-            last = until
-
-    async def _confirm(self, execution: Execution) -> Execution:
-        """Report until the platform has answered, always with the same message id."""
-        if execution.stage is not Stage.REPORTING:
-            return execution
-        try:
-            answer = await self._report(execution)
-        except PermanentRefusal as refused:
-            other = _replacement(execution, refused)
-            if other is None:
-                _log.error("attempt %s: the report was refused: %s", execution.live.attempt.attempt_id, refused.code)
-                self._tally.count(refused=1)
-                return execution.to(Stage.OVER)
-            _log.warning("attempt %s: reported again as UNKNOWN: %s", execution.live.attempt.attempt_id, refused.code)
-            return await self._confirm(execution.to(Stage.REPORTING, report=other, finish_id=new_id()))
-        evidence = answer.disposition is Disposition.EVIDENCE_ONLY
-        self._tally.count(confirmed=1, evidence_only=int(evidence))
-        return execution.to(Stage.OVER)
-
-    async def _report(self, execution: Execution) -> WorkerResult:
-        report = execution.report
-        assert report is not None, "made before this stage"
-        finish = Finish(
-            attempt=execution.live.attempt,
-            outcome=report.outcome,
-            result=report.result,
-            error_code=report.error_code,
-            retryable=report.retryable,
-            retry_after_ms=report.retry_after_ms,
-            # A handler without an outcome still has its place.
-            start_next=not (execution.unheard or self._places.draining or self._places.closed),
-        )
-
-        async def send(connection: WorkerConnection) -> WorkerResult:
-            called_at = lease_clock.now()
-            answer = await connection.finish(execution.finish_id, finish)
-            if answer.next is not None:
-                self._take_started(answer.next, called_at)
-            return answer
-
-        return await self._link.ask(Asked.FINISH, send, give_up=lambda _: False)
-
-    async def _linger(self, execution: Execution) -> Execution:
-        """Wait for a handler that continues after its attempt was reported. Report its outcome as evidence."""
-        live = execution.live
-        if live.call is None or not execution.unheard:
-            return execution
-        await live.changes.until(lambda: not live.running)
-        late = judge(live.call.word, _told(execution), asked=live.asked)
-        try:
-            await self._report(replace(execution, report=late, finish_id=new_id()))
-        except PermanentRefusal as refused:
-            _log.warning("attempt %s: late evidence was refused: %s", live.attempt.attempt_id, refused.code)
-        return execution
-
 
 def _left_behind(execution: Execution) -> dict[str, int]:
     """Return the counts for an execution that ends in its current stage."""
@@ -394,18 +310,3 @@ def _left_behind(execution: Execution) -> dict[str, int]:
 def _why_late(execution: Execution) -> StopReason:
     assert execution.deadline is not None, "set by the start"
     return why_late(execution.live.deadline, execution.deadline)
-
-
-def _told(execution: Execution) -> StopReason | None:
-    live = execution.live
-    return live.stopped or (StopReason.CANCEL_REQUESTED if live.asked else None)
-
-
-def _replacement(execution: Execution, refused: PermanentRefusal) -> Report | None:
-    """Return another report instead of a refused one, or None if the platform would refuse that too."""
-    report = execution.report
-    assert report is not None, "made before this stage"
-    then = refused.then if refused.then is Then.REPLACE else after_report(report.outcome, refused.code)
-    code = Code.CANCELLED_UNASKED if refused.then is not Then.REPLACE else Code.INVALID_RESULT
-    other = unknown(code)
-    return None if then is not Then.REPLACE or other == report else other
