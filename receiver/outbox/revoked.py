@@ -52,8 +52,13 @@ class Revoked:
         self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
         self._in_use = True
         """Whether the table had any row at the last look."""
-        self.problem: str | None = None
+        self._waiting: set[Lookup] = set()
+        """The lookups that have failed and are tried again."""
+
+    @property
+    def problem(self) -> str | None:
         """Why tasks wait now, for the worker's readiness."""
+        return "revocations cannot be read" if self._waiting else None
 
     async def start(self) -> None:
         """Learn whether the application revokes tasks at all. Safe to cancel."""
@@ -68,19 +73,19 @@ class Revoked:
         While the database does not answer, this waits. But the tasks of an application that revokes nothing do not
         depend on its database, so they go on.
         """
-        while True:
-            try:
-                found = await self._calls.call_soon(lookup)  # tasks that start together need one query
-            except NotCommitted as error:
-                if not self._in_use:
-                    return None
-                if self.problem is None:
-                    _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
-                self.problem = "revocations cannot be read"
+        try:
+            while True:
+                try:
+                    return await self._calls.call_soon(lookup)  # tasks that start together need one query
+                except NotCommitted as error:
+                    if not self._in_use:
+                        return None
+                    if not self._waiting:
+                        _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
+                    self._waiting.add(lookup)
                 await asyncio.sleep(AGAIN_S)
-            else:
-                self.problem = None
-                return found
+        finally:
+            self._waiting.discard(lookup)
 
     async def _in_own_loop(self, lookups: Sequence[Lookup]) -> list[Revocation | None]:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))

@@ -72,6 +72,18 @@ async def test_only_an_application_that_revokes_waits_while_the_table_cannot_be_
         assert (bool(await finding), revoked.problem) == (True, None)
 
 
+async def test_a_worker_is_ready_again_when_its_last_waiting_task_is_stopped(shop):
+    await shop.sql("ALTER TABLE receiver_revocations RENAME COLUMN kind TO hidden")
+    async with LanePool(shop.run_dsn, 1, name="test") as lanes:
+        revoked = Revoked(lanes, QUEUE_ID)
+        finding = asyncio.create_task(revoked.find(LOOKUP))
+        await until(lambda: revoked.problem)
+        finding.cancel()
+        await asyncio.wait([finding])
+        assert revoked.problem is None
+    await shop.sql("ALTER TABLE receiver_revocations RENAME COLUMN hidden TO kind")
+
+
 async def test_a_lookup_uses_the_primary_key(shop):
     rows = ", ".join(f"('id', '{number}', '', NULL, NOW())" for number in range(2000))
     await shop.sql(f"INSERT INTO receiver_revocations VALUES {rows}")
