@@ -169,7 +169,7 @@ async def test_a_failed_statement_raises_sqlalchemys_error_with_its_number(lane,
     with pytest.raises(HandlerFailed, match=caught_as.__name__) as failed:
         await apply(lane, handler)
     assert failed.value.errno == errno
-    assert "first" not in str(failed.value)
+    assert "first" not in str(failed.value).replace(__file__, "")
     [original] = caught
     for error in (original, pickle.loads(pickle.dumps(original))):
         assert isinstance(error, caught_as)
