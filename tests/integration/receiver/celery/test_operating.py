@@ -142,6 +142,11 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         assert "cancelled=2" in await bookshop.run("orbit task cancel receipt-1035 receipt-1036")
 
 
+async def test_a_review_sends_its_reader_to_the_result_backend(bookshop):
+    async with bookshop.working("print_label.apply_async((1042,), task_id='label')") as (_, client):
+        assert "AsyncResult" in await page_with(client, "label", 'class="review"')
+
+
 async def test_a_body_is_only_a_success_after_its_commit(bookshop, chromium):
     async with bookshop.working(SEND_BODIES) as (_, client), watched(chromium) as browser:
         await page_with(client, "good", "state succeeded")

@@ -32,3 +32,8 @@ def redeem(order, voucher):
         raise ValueError("this voucher has expired")
     if order == 2:
         call_provider(order)
+
+
+@app.task
+def print_label(order):
+    os._exit(1)

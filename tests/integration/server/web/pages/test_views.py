@@ -198,7 +198,8 @@ async def test_each_problem_leads_to_its_rows_and_foreign_text_stays_text(
         assert BAD in await browser.text()
         await browser.follow(page.get_by_role("link", name=task_id[-8:]))
         text = await browser.text()
-        assert "This task has not succeeded." in text
+        assert "This task needs your decision." in text
+        assert "AsyncResult" not in text
         assert "It is not tried again, because nobody knows what it has already done." in text
         assert "succeeded" not in await page.locator(".state").all_inner_texts()
         assert "Personal Data" not in await page.content()
