@@ -55,6 +55,10 @@ class Shop:
     async def deliveries(self) -> dict[str, dict[str, Any]]:
         return {row["task_id"]: row for row in await deliveries(self.platform, self.variables["ORBIT_SUBSCRIPTION_ID"])}
 
+    async def failed(self) -> int:
+        statement = "SELECT COUNT(cause) AS failed FROM deliveries WHERE subscription_id = %s"
+        return (await named_rows(self.platform, statement, self.variables["ORBIT_SUBSCRIPTION_ID"]))[0]["failed"]
+
     async def change(self, assignments: str, where: str = "TRUE") -> None:
         statement = f"UPDATE deliveries SET {assignments} WHERE subscription_id = %s AND {where}"
         await named_rows(self.platform, statement, self.variables["ORBIT_SUBSCRIPTION_ID"])
@@ -258,13 +262,15 @@ async def test_a_receiver_that_is_frozen_for_six_minutes_is_a_problem(shop: Shop
 @pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(shop: Shop) -> None:
-    for start in range(0, 1500, 50):
-        await shop.results(*(f"order-{number}" for number in range(start, start + 50)))
+    for start in range(0, 1500, 10):  # httpx's pool gets slow with many requests at once
+        await shop.results(*(f"order-{number}" for number in range(start, start + 10)))
     async with shop.receiver() as process:
-        await eventually(shop.status, lambda found: found["quarantined"] == 1000, within_s=120)
+        # Not with `status`: one process after the other would take the CPU from the receiver.
+        await eventually(shop.failed, lambda count: count == 1500, within_s=120)
         (line, *_) = await process.logged(message("refused event not kept"))
         assert (line["key"][:6], line["handler"]) == ("order-", "text.normalize")
-        found = await eventually(shop.status, lambda found: found["failing"] == 1500, within_s=120)
+        found = await eventually(shop.status, lambda found: found["failing"] == 1500)
+        assert found["quarantined"] == 1000
         (problem,) = found["problems"]
         assert "1,500 results cannot be stored" in problem
         (cause,) = found["failing_by_cause"]
