@@ -31,7 +31,10 @@ BEHIND_S: Final = 300.0
 """After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
-_REPAIR: Final = "Repair the function that handles these results. If you change its code, restart the receiver."
+_REPAIR: Final = (
+    "Repair the function that handles these results; with exactly_once, that is the task itself. If you change its"
+    " code, restart the receiver."
+)
 _TOO_SLOW: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How the causes begin that a slow body has, before and after it has lost its option."""
 _RESUBMIT: Final = (
@@ -301,6 +304,8 @@ def _unsent(outbox: Summary | None) -> Iterator[Problem]:
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
         elif outbox.reason:
             advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
+        elif reader.embedded:
+            advice = "Start `receiver work` if none runs, and otherwise read its log."
         else:
             advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
         yield Problem(
