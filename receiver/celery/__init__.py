@@ -3,6 +3,7 @@
 transport      takes the messages that Celery publishes
 writing        finds the transaction for a message
 transactional  the option with which a task commits at once
+outages        lets a running task and beat wait for MySQL
 uncommitted    warns of a task that `joining` has lost
 messages       a message as a task of Orbit, and back
 steps          recognises a step that Celery publishes again

@@ -25,7 +25,7 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import bodies, failures, revoking, writing
+from receiver.celery import bodies, failures, outages, revoking, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.gate import CeleryGate
 from receiver.celery.messages import (
@@ -144,7 +144,9 @@ class Tasks:
         run.receive()
         if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
             return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
-        value = run.execute(context)
+        outages.let_results_wait(task.backend)
+        with outages.waiting(context.cancelled.wait):
+            value = run.execute(context)
         if task.name in self._keeps_value:
             return value
         with suppress(Unfit, TooLarge):  # Celery allows any value, and nothing here needs it

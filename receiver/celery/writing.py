@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery import large
+from receiver.celery import large, outages
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -110,12 +110,12 @@ def _commit_at_once(celery: Any, message: Message) -> None:
         from receiver.django.sending import send_alone
 
         row, parts = _rows(task, row_in_project)
-        Context().run(send_alone, row, OperationalError, parts)
+        outages.send(Context().run, send_alone, row, OperationalError, parts)
     else:
         from receiver.outbox.alone import commit
 
         row, parts = _rows(task, row_of)
-        Context().run(commit, row, OperationalError, parts)
+        outages.send(Context().run, commit, row, OperationalError, parts)
 
 
 def _rows(task: Submission, make_row: Callable[..., dict[str, Any]]) -> tuple[dict[str, Any], list[Write]]:
@@ -141,7 +141,7 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
         from receiver.django.outbox import row_in_project
 
         row, parts = _rows(task, row_in_project)
-        sending.send(row, OperationalError, [*before, *parts])
+        outages.send(sending.send, row, OperationalError, [*before, *parts])
     elif call is not None:
         for statement in statements(task, before):
             call.sync_transaction.execute(statement)
@@ -149,7 +149,7 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
         from receiver.outbox.alone import commit
 
         row, parts = _rows(task, row_of)
-        commit(row, OperationalError, [*before, *parts])
+        outages.send(commit, row, OperationalError, [*before, *parts])
 
 
 def statements(task: Submission, before: Sequence[Write] = ()) -> Iterator[Executable]:

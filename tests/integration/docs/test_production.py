@@ -3,6 +3,7 @@
 import re
 import shlex
 import signal
+from collections import Counter
 
 import httpx
 import pytest
@@ -147,3 +148,73 @@ def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
     wait_until(lambda: shop.cents(2), "a task of beat", deadline_s=START_S)
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert httpx.get(f"http://{address}{container[probe]['httpGet']['path']}", trust_env=False).status_code == 200
+
+
+IN_AN_OUTAGE = """
+```python
+# mysite/settings.py
+from datetime import datetime
+
+INSTALLED_APPS += ["django_celery_results"]
+CELERY_RESULT_BACKEND = "django-db"
+CELERY_WORKER_CONCURRENCY = 5
+CELERY_BEAT_SCHEDULE["interest"] |= {"schedule": 3600, "last_run_at": datetime(2020, 1, 1)}
+```
+```python
+# shop/tasks.py
+import os
+import time
+
+from django.db import OperationalError
+
+
+@shared_task
+def mail(name):
+    with open("calls", "a") as calls:
+        calls.write(name + " ")
+    while not os.path.exists("outage"):
+        time.sleep(0.02)
+
+
+@shared_task(autoretry_for=(OperationalError,), default_retry_delay=0)
+def book(name, cents):
+    Wallet.objects.count()
+    mail(name)
+    Wallet.objects.filter(id=1).update(cents=F("cents") + cents)
+
+
+@shared_task(ignore_result=True)
+def forward(name, cents):
+    mail(name)
+    credit.apply_async((1, cents), transactional=False)
+```
+"""
+
+
+def test_tasks_that_end_while_mysql_is_away_and_beat_lose_nothing(runs, own_mysql):
+    shop = Shop(runs, own_mysql.create_account(own_mysql.create_database("shop"), ["ALL PRIVILEGES"]))
+    shop.follow(IN_AN_OUTAGE)
+    shop.run(COMMANDS.splitlines()[1])
+    shop.call(
+        "Wallet.objects.create(id=1); Wallet.objects.create(id=2); mail.delay('stored'); book.delay('retried', 1);"
+        " book.apply_async(('ignored', 10), ignore_result=True); (mail.si('chained') | credit.si(1, 100)).delay();"
+        " forward.delay('forwarded', 1000)"
+    )
+    (calls := shop.folder / "calls").touch()
+    shop.serve("python manage.py receiver work >log 2>&1", "")
+    wait_until(lambda: len(calls.read_text().split()) == 5, "all tasks to run", deadline_s=START_S)
+
+    own_mysql.control.kill()
+    (shop.folder / "outage").touch()
+    shop.serve("celery -A mysite beat", "waiting for MySQL")
+    wait_until(lambda: (shop.folder / "log").read_text().count("waiting for MySQL") == 5, "all tasks to wait")
+    own_mysql.control.start()
+
+    def states(query):
+        return set(shop.client(f"mysql -N shop -e '{query}'").split())
+
+    wait_until(lambda: shop.cents(1) >= 1111 and shop.cents(2), "all credits", deadline_s=START_S)
+    wait_until(lambda: states("SELECT state FROM orbit_tasks") == {"SUCCEEDED", "CANCELLED"}, "all tasks to end")
+    assert (shop.cents(1), shop.cents(2)) == (1111, 1)
+    assert states("SELECT status FROM django_celery_results_taskresult") == {"SUCCESS"}
+    assert Counter(calls.read_text().split()) == {"stored": 1, "retried": 2, "ignored": 2, "chained": 1, "forwarded": 1}
