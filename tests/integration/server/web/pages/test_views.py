@@ -124,7 +124,7 @@ async def test_screenshot(node: Node, platform_dsn: DSN, chromium: Browser) -> N
         await client.schedule("stock", "stock.sync", 1, cron="30 2 * * *")
         await client.run_schedule("now", "stock")
     await expire(platform_dsn, subscription_id, 2)
-    async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 1085}) as browser:
+    async with served(node, platform_dsn) as url, watched(chromium, viewport={"width": 960, "height": 968}) as browser:
         await browser.open(url)
         assert "orders" in await browser.text()
         assert re.search(
