@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from logging import getLogger
 from threading import Event
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from celery import signals
 from kombu.exceptions import OperationalError
@@ -21,28 +21,36 @@ from kombu.exceptions import OperationalError
 from orbit.mysql.errors import Kind, Stage, classify
 
 T = TypeVar("T")
-Pause: TypeAlias = Callable[[float], bool]
-"""Sleeps for at most so many seconds, and returns whether to give up."""
+
+
+class Waiter(NamedTuple):
+    """How a sender waits."""
+
+    sleep: Callable[[float], bool]
+    """Sleeps for at most so many seconds, and returns whether to give up."""
+    meanwhile: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Is entered for the whole wait."""
+
 
 _AGAIN_S: Final = 0.5
-_PAUSE: Final[ContextVar[Pause | None]] = ContextVar("receiver_celery_pause", default=None)
+_WAITER: Final[ContextVar[Waiter | None]] = ContextVar("receiver_celery_waiter", default=None)
 
 _log: Final = getLogger("receiver.celery")
 
 
 @contextmanager
-def waiting(pause: Pause) -> Iterator[None]:
+def waiting(waiter: Waiter) -> Iterator[None]:
     """Let the messages and the results of this block wait for the end of an outage."""
-    token = _PAUSE.set(pause)
+    token = _WAITER.set(waiter)
     try:
         yield
     finally:
-        _PAUSE.reset(token)
+        _WAITER.reset(token)
 
 
 def _wait_in_beat(**_: object) -> None:
     """Wait without end, because beat never sends a failed message again. A signal still stops it."""
-    _PAUSE.set(Event().wait)
+    _WAITER.set(Waiter(Event().wait))
 
 
 # This is in time because beat loads the transport for its banner.
@@ -67,16 +75,20 @@ def let_results_wait(backend: Any) -> None:
 
 
 def _repeat(call: Callable[[], T], again: Callable[[Exception], bool]) -> T:
-    pause, logged = _PAUSE.get(), False
-    while True:
-        try:
-            return call()
-        except Exception as error:
-            if pause is None or not again(error) or pause(_AGAIN_S):
-                raise
-        if not logged:
-            _log.warning("waiting for MySQL, to send a task or to store a result")
-            logged = True
+    waiter = _WAITER.get()
+    try:
+        return call()
+    except Exception as error:
+        if waiter is None or not again(error):
+            raise
+    _log.warning("waiting for MySQL, to send a task or to store a result")
+    with waiter.meanwhile():
+        while True:
+            try:
+                return call()
+            except Exception as error:
+                if not again(error) or waiter.sleep(_AGAIN_S):
+                    raise
 
 
 def _can_send_again(error: Exception) -> bool:

@@ -109,7 +109,7 @@ class Run:
         try:
             with (
                 following(),
-                holding_successors(self._context),
+                holding_successors(self._context) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
                 value, info, runtime, text = trace.trace_task(task, *self._arguments)
@@ -126,6 +126,8 @@ class Run:
                 self._send_again()
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
         if info.state == states.FAILURE and value.internal:
+            if successors:  # they go on with the work, so a person's retry would double it
+                raise Withdrawn(RETRIED, failures.details_of(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
         raise self._end_after(info.state, info.retval)
 

@@ -19,6 +19,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
+from orbit.sdk.runner.processes.limits import time_limits_paused
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import NotFound
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
@@ -145,7 +146,8 @@ class Tasks:
         if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
             return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
         outages.let_results_wait(task.backend)
-        with outages.waiting(context.cancelled.wait):
+        # A time limit that ended in such a wait would fail a task whose work is done.
+        with outages.waiting(outages.Waiter(context.cancelled.wait, time_limits_paused)):
             value = run.execute(context)
         if task.name in self._keeps_value:
             return value

@@ -51,7 +51,7 @@ def joining(session: Session | Connection) -> Iterator[None]:
 
 
 @contextmanager
-def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
+def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
     """Keep the retry or the replacement of a running task until the block ends, and then commit it.
 
     Celery sends it, and then raises an exception. That would roll it back if it had joined the task's transaction.
@@ -59,7 +59,7 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[None]:
     held: list[Submission] = []
     token = _RUNNING.set((headers, held))
     try:
-        yield
+        yield held
     finally:
         _RUNNING.reset(token)
     for one in held:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
@@ -39,7 +40,7 @@ class OwnLimits:
     @contextmanager
     def within(self, soft_s: float, hard_s: float, soft_error: type[Exception]) -> Iterator[None]:
         """See `time_limits`."""
-        times, slot, now = self._times, self._slot, lease_clock.now()
+        times, slot = self._times, self._slot
 
         def alarm(*_: object) -> None:
             if times.soft[slot] <= lease_clock.now():
@@ -50,17 +51,40 @@ class OwnLimits:
         if soft_s < math.inf or signal.getsignal(ALARM) is signal.SIG_DFL:
             signal.signal(ALARM, alarm)
         try:
-            times.set_own(slot, now + soft_s, now + hard_s)
-            if min(soft_s, hard_s) < lease_clock.LOOK_S:
-                os.kill(os.getppid(), signal.SIGCHLD)  # wakes the server
+            self._begin(soft_s, hard_s)
             yield
         except WorkerInterrupted as error:
-            if now + hard_s <= lease_clock.now() < times.interrupt[slot]:
+            if times.hard[slot] <= lease_clock.now() < times.interrupt[slot]:
                 raise TimeLimitReached().with_traceback(error.__traceback__) from None
             raise
         finally:
-            times.set_own(slot)
-            self.spent = self.spent or now + hard_s <= lease_clock.now()
+            self._clear()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """See `time_limits_paused`."""
+        if self.interrupt_is_due():  # the handler is cleaning up, and must still be killed in time
+            yield
+            return
+        left = self._clear()
+        try:
+            yield
+        finally:
+            self._begin(*left)
+
+    def _begin(self, soft_s: float, hard_s: float) -> None:
+        now = lease_clock.now()
+        self._times.set_own(self._slot, now + soft_s, now + hard_s)
+        if min(soft_s, hard_s) < lease_clock.LOOK_S:
+            os.kill(os.getppid(), signal.SIGCHLD)  # wakes the server
+
+    def _clear(self) -> tuple[float, float]:
+        """Remove both limits, and return the seconds that were left of them."""
+        soft_at, hard_at = self._times.soft[self._slot], self._times.hard[self._slot]
+        self._times.set_own(self._slot)
+        now = lease_clock.now()
+        self.spent = self.spent or hard_at <= now
+        return soft_at - now, hard_at - now
 
 
 def time_limits(
@@ -73,3 +97,10 @@ def time_limits(
     if OwnLimits.current is None:
         return nullcontext()
     return OwnLimits.current.within(soft_s or math.inf, hard_s or math.inf, soft_error)
+
+
+def time_limits_paused() -> AbstractContextManager[None]:
+    """Do not count a block of the handler's own thread for its `time_limits`. The lease still limits it."""
+    if OwnLimits.current is None or threading.current_thread() is not threading.main_thread():
+        return nullcontext()
+    return OwnLimits.current.paused()

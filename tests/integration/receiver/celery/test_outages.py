@@ -19,7 +19,7 @@ def pauses_until_the_error(monkeypatch, dsn):
         return len(pauses) == 3
 
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
-    with outages.waiting(pause), pytest.raises(OperationalError):
+    with outages.waiting(outages.Waiter(pause)), pytest.raises(OperationalError):
         outages.send(commit, {}, OperationalError)
     with pytest.raises(OperationalError):  # outside of a task, there is no further pause
         outages.send(commit, {}, OperationalError)

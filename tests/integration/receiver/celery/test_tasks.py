@@ -73,6 +73,15 @@ async def test_finished_work_is_not_called_failed_if_the_result_backend_is_away(
     assert (await run(shop, raise_errors=False))[0] == ("jobs.slow", "NEEDS_REVIEW", "HANDLER_RAISED")
 
 
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+async def test_a_task_that_has_sent_its_retry_needs_no_review_if_the_result_backend_is_away(shop, monkeypatch):
+    monkeypatch.setattr(type(jobs.app.backend), "mark_as_retry", away := Mock(side_effect=ConnectionError))
+    await to_thread(jobs.moody.delay)
+    ends = await run(shop, raise_errors=False)
+    assert ends[:2] == [("jobs.moody", "CANCELLED", "CELERY_RETRY"), ("jobs.moody", "FAILED", "TASK_RAISED")]
+    assert away.call_count == 1
+
+
 async def test_a_chain_goes_on_after_the_commit_of_its_body(shop):
     result = await to_thread(chain(jobs.credit.s(5), jobs.add.s(1)))
     assert [name for name, *_ in await run(shop)] == ["jobs.credit", "celery.announce", "jobs.add", "jobs.add"]

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from orbit.protocol.http.tasks import TaskState
-from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
+from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits, time_limits_paused
 from tests.support.sdk.runners import at_work, ended, quick
 
 
@@ -42,6 +42,28 @@ async def test_each_limit_interrupts_its_own_task_and_only_a_hard_one_ends_the_c
     assert ends == ("TimeoutError", "TimeoutError", "in time", "TimeLimitReached", "in time")
     assert len(set(pids[:4])) == 1
     assert pids[4] != pids[0]
+
+
+def pausing(limits):
+    stage = "in the pause"
+    try:
+        with time_limits(*limits, TimeoutError):
+            with time_limits_paused():
+                time.sleep(1)
+                stage = "after the pause"
+            time.sleep(600)
+    except (TimeoutError, TimeLimitReached) as error:
+        return f"{type(error).__name__} {stage}"
+
+
+async def test_a_limit_stands_still_in_a_pause_and_holds_again_after_it():
+    runner = quick(processes=True, concurrency=2)
+    runner.handler("pausing")(pausing)
+    async with at_work(runner) as platform:
+        tasks = [platform.submit("pausing", limits) for limits in ([0.5, None], [None, 0.5])]
+        await ended(platform)
+    ends = [platform.tasks[one].result for one in tasks]
+    assert ends == ["TimeoutError after the pause", "TimeLimitReached after the pause"]
 
 
 @pytest.mark.long
