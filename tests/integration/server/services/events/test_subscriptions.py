@@ -13,6 +13,7 @@ from orbit.protocol.http.tasks import EventType
 from orbit.protocol.json.values import new_id
 from orbit.server.records.ledger import Ledger
 from orbit.server.wake import subscription_key
+from tests.support.database import admin
 from tests.support.database.lanes import closing
 from tests.support.platform.nodes import Api, fresh_credentials, patient_node
 from tests.support.platform.rows import rows, sql, waiting_for_lock
@@ -128,17 +129,22 @@ async def test_events_reach_the_subscriptions_that_want_them_and_came_before_the
     assert await deliveries(node, failed) == []
 
 
-async def test_a_paused_subscription_collects_and_both_ways_may_be_repeated(api: Api, node: Node) -> None:
+async def test_a_paused_subscription_collects_and_both_ways_may_be_repeated(api: Api, node: Node, platform_dsn) -> None:
     subscription = (await api.subscribe(event_types=["task.submitted"])).json()
     path = f"/v1/subscriptions/{subscription['subscription_id']}"
 
+    # OceanBase's clock can stand still between two requests, so each change starts from an old time.
+    backdate = "UPDATE subscriptions SET updated_at = '2020-01-01' WHERE subscription_id = %s"
+
+    await admin.sql(platform_dsn, backdate, subscription["subscription_id"])
     paused = [(await api.http.post(f"{path}/pause", json={})).json() for _ in range(2)]
     await api.submit()
+    await admin.sql(platform_dsn, backdate, subscription["subscription_id"])
     resumed = [(await api.http.post(f"{path}/resume")).json() for _ in range(2)]
 
     assert paused[0] == paused[1] == subscription | {"enabled": False, "updated_at": paused[0]["updated_at"]}
     assert resumed[0] == resumed[1] == subscription | {"enabled": True, "updated_at": resumed[0]["updated_at"]}
-    assert subscription["updated_at"] < paused[0]["updated_at"] < resumed[0]["updated_at"]
+    assert min(paused[0]["updated_at"], resumed[0]["updated_at"]) > "2021"
     assert len(await deliveries(node, subscription["subscription_id"])) == 1
 
 
