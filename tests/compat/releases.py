@@ -33,6 +33,7 @@ RELEASES = {
     "88e6cd44": Stores(platform="0041", receiver=4, window=1000),
     "5107209d": Stores(platform="0043", receiver=5, window=1000),
     "42c83482": Stores(platform="0043", receiver=5, window=1000),
+    "63de22ce": Stores(platform="0044", receiver=8, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
