@@ -8,6 +8,7 @@ uncommitted    warns of a task that `joining` has lost
 messages       a message as a task of Orbit, and back
 steps          recognises a step that Celery publishes again
 failures       what the exception of an exactly_once body means
+values         carries such a body's return value to its announcement
 extension      what an App asks of Celery
 apps           finds Celery's app, and the App that runs its tasks
 tasks          gives that App a handler for each task, and functions for their results

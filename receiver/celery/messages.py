@@ -21,7 +21,7 @@ from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.sdk.errors import InvalidRequest
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
-from receiver.celery import envelope, steps
+from receiver.celery import envelope, steps, values
 from receiver.outbox.keys import DIGEST_LABEL, DerivedKey, derived_key, key_for
 from receiver.outbox.request import Options
 
@@ -43,7 +43,9 @@ STORED: Final = "stored"
 MAPS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
 
-_BODY_BYTES: Final = 16 * 1024 * 1024
+_MESSAGE_BYTES: Final = 16 * 1024 * 1024
+_FREE_HEADER_BYTES: Final = 64 * 1024
+"""So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
 _ATTEMPTS: Final = 10
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 
@@ -125,13 +127,14 @@ def submission(celery: Any, message: Message) -> Submission:
 
 
 def _check_size(message: Message) -> None:
-    size = len(message["body"])
+    body = len(message["body"])
     if message["properties"]["body_encoding"] == "base64":
-        size = size * 3 // 4
-    if size > _BODY_BYTES:
+        body = body * 3 // 4
+    rest = len(json.dumps([message["headers"], message["properties"]]))
+    if body + max(rest - _FREE_HEADER_BYTES, 0) > _MESSAGE_BYTES:
         raise InvalidRequest(
-            f"message of {message['headers']['task']}: has {size} bytes, but at most {_BODY_BYTES} are allowed; store"
-            " the data elsewhere, and pass its key"
+            f"message of {message['headers']['task']}: has {body} bytes in its body and {rest} in its headers and"
+            f" properties, but at most {_MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
         )
 
 
@@ -192,6 +195,8 @@ def _lasting_part(message: Message) -> str:
     end = message.get("end")
     if message["headers"]["task"] == steps.UNLOCK or (end and "error" in end):
         return ""  # the arguments of the first are ids, and the second only says that the task is given up
+    if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
+        end = {name: one for name, one in end.items() if name != values.EXACT}
     arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
     return _ADDRESS.sub(">", ascii((arguments, end)))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -21,7 +20,6 @@ from celery.local import Proxy
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
 from celery.worker.state import revoked
-from kombu import serialization
 from kombu.exceptions import EncodeError
 
 from orbit.runtime.exceptions import class_name
@@ -29,7 +27,7 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import envelope, failures, large, quiet, steps
+from receiver.celery import envelope, failures, large, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.writing import holding_successors, write
 from receiver.inbox.attempts import Retrying
@@ -156,7 +154,7 @@ class Run:
 
     def execute_body(
         self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
-    ) -> dict[str, str] | None:
+    ) -> dict[str, Any] | None:
         """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
 
         The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
@@ -192,24 +190,19 @@ class Run:
             return None
         return self._end_with(value)
 
-    def _end_with(self, value: object) -> dict[str, str]:
+    def _end_with(self, value: object) -> dict[str, Any]:
         """Return the `end` that announces a success. Raises EncodeError."""
-        try:
-            kind, encoding, data = serialization.dumps(value, self._task.app.conf.result_serializer)
-        except EncodeError:
-            if self._needs_value:
-                raise
-            kind, encoding, data = serialization.dumps(None, "json")
-        data = data.encode() if isinstance(data, str) else data
-        return {"state": "SUCCEEDED", "type": kind, "encoding": encoding, "value": b64encode(data).decode()}
+        app, context = self._task.app, self._context
+        following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
+        serializers = [*(_serializer_of(app, step) for step in following), self._task.serializer]
+        is_stored = self._stores or bool(context.get("chord"))
+        return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
 
-    def announce(self, end: Mapping[str, str]) -> None:
+    def announce(self, end: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
-        task, request, conf = self._task, self._request, self._task.app.conf
+        task, request = self._task, self._request
         if end["state"] == "SUCCEEDED":
-            accept = serialization.prepare_accept_content([*conf.accept_content, conf.result_serializer, "json"])
-            value = serialization.loads(b64decode(end["value"]), end["type"], end["encoding"], accept=accept)
-            self._trace(lambda *_, **__: value)
+            self._succeed(values.value_in(end, task.app.conf))
         elif self._stores and self._stored_state() in {states.SUCCESS, states.FAILURE}:
             return  # only the worker's report was lost, or a person's retry was quicker
         elif "error" in end:
@@ -229,6 +222,12 @@ class Run:
             request.on_timeout(False, self._hard_s)
         else:
             self._fail(WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}"))
+
+    def _succeed(self, value: object) -> None:
+        try:
+            self._trace(lambda *_, **__: value)
+        except EncodeError as error:  # a next step cannot take the value, so Celery fails the task
+            self._trace(partial(_raise, error), propagate=False)
 
     def _fail(self, error: Exception) -> None:
         """Report a failure as Celery's worker does for one that its tracer has not handled."""
@@ -262,6 +261,12 @@ class Run:
 def seconds(limit: float | str | None) -> float | None:
     """Return a time limit as a number. One from an environment variable is a text. Raises ValueError."""
     return (float(limit or 0) or None) if isinstance(limit, str) else limit
+
+
+def _serializer_of(app: Any, step: Mapping[str, Any]) -> str:
+    """Return the serializer with which a signature is sent."""
+    of_task = getattr(app.tasks.get(step["task"]), "serializer", app.conf.task_serializer)
+    return str((step.get("options") or {}).get("serializer") or of_task)
 
 
 def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:

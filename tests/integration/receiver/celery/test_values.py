@@ -1,0 +1,157 @@
+"""What an `exactly_once` body returns reaches everybody as it does without the option."""
+
+import pickle
+from asyncio import to_thread
+from base64 import b64encode
+from contextvars import Context
+from datetime import UTC, datetime
+from decimal import Decimal
+from fractions import Fraction
+from types import SimpleNamespace
+
+import pytest
+from celery import Celery, Task, chord
+from kombu import serialization
+from kombu.exceptions import ContentDisallowed
+
+from receiver.celery import values
+from receiver.celery.messages import announcement
+from receiver.handler.origin import ORIGIN, Origin
+from receiver.outbox.keys import DIGEST_LABEL
+from receiver.testing import run_tasks
+
+PAIRS = {7: (1, 2)}
+RICH = [(Decimal("1.50"), datetime(2030, 1, 2, tzinfo=UTC), b"\xff"), {"tuple": [], "__type__": None}]
+BOTH = ["json", "pickle"]
+
+
+@pytest.fixture(autouse=True)
+def own_serializer():
+    """An application's own, which knows a class that JSON does not."""
+
+    def dumps(value):
+        return serialization.dumps(value, "json")[2]
+
+    def with_fractions(value):
+        if isinstance(value, list | tuple):
+            return [with_fractions(one) for one in value]
+        return f"fraction {value}" if isinstance(value, Fraction) else value
+
+    def from_fractions(value):
+        if isinstance(value, list):
+            return [from_fractions(one) for one in value]
+        return Fraction(value.split()[1]) if str(value).startswith("fraction ") else value
+
+    def loads(text):
+        return from_fractions(serialization.loads(text, "application/json", "utf-8"))
+
+    serialization.register("own", lambda value: dumps(with_fractions(value)), loads, "application/x-own")
+    yield
+    serialization.unregister("own")
+
+
+@pytest.fixture
+def observe(shop, monkeypatch):
+    """Run a task with and without the option, and return for each who has got what."""
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
+
+    async def run(value, settings, *, exactly_once):
+        seen = []
+        app = Celery("values", set_as_current=False, broker_transport="receiver.celery:Transport")
+        app.conf.update(settings, result_backend="cache+memory://")
+
+        class Telling(Task):
+            def on_success(self, result, *_):
+                seen.append(f"on_success {result!r}")
+
+        @app.task(name="values.give", shared=False, base=Telling, exactly_once=exactly_once)
+        def give():
+            return value
+
+        @app.task(name="values.take", shared=False, ignore_result=True)
+        def take(got, who):
+            seen.append(f"{who} {got!r}")
+
+        try:
+            first = await to_thread(give.apply_async, link=take.s("link"))
+            await to_thread(give.s() | take.s("step"))
+            if not give.ignore_result:
+                await to_thread(chord([give.s()]), take.s("chord"))
+            await run_tasks(app, dsn=shop.dsn, raise_errors=False)
+            stored = None if give.ignore_result else first.result
+            return sorted({*seen, f"backend {type(stored) if isinstance(stored, Exception) else stored!r}"})
+        finally:
+            app.conf.broker_transport = None  # so that no later message is taken for this app's
+
+    async def both(value, settings):
+        return [await run(value, settings, exactly_once=one) for one in (False, True)]
+
+    return both
+
+
+def settings(task, result, accept, **more):
+    return {"task_serializer": task, "result_serializer": result, "accept_content": accept, **more}
+
+
+@pytest.mark.parametrize(
+    ("value", "given", "next_step"),
+    [
+        (PAIRS, settings("pickle", "json", BOTH), PAIRS),
+        (PAIRS, settings("pickle", "json", ["pickle"], result_accept_content=["json"]), PAIRS),
+        (PAIRS, settings("json", "json", ["json"]), {"7": [1, 2]}),
+        (PAIRS, settings("json", "pickle", ["json"], result_accept_content=["pickle"]), {"7": [1, 2]}),
+        (RICH, settings("json", "json", ["json"]), [list(RICH[0]), RICH[1]]),
+        (Fraction(1, 3), settings("pickle", "json", BOTH, task_ignore_result=True), Fraction(1, 3)),
+        (Fraction(1, 3), settings("own", "json", ["own"], task_ignore_result=True), Fraction(1, 3)),
+    ],
+)
+async def test_everybody_gets_the_value_as_without_the_option(observe, value, given, next_step):
+    without, with_it = await observe(value, given)
+    assert {f"on_success {value!r}", f"step {next_step!r}", f"link {next_step!r}"} <= set(without)
+    assert with_it == without
+
+
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+async def test_a_value_that_the_next_step_cannot_take_fails_the_task(observe):
+    without, with_it = await observe({1, 2}, settings("json", "pickle", BOTH))
+    assert "backend <class 'kombu.exceptions.EncodeError'>" in without
+    assert with_it == without
+
+
+def conf(**given):
+    return SimpleNamespace(**{"result_serializer": "json", "result_accept_content": None} | given)
+
+
+def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
+    end = values.end_with(PAIRS, conf(accept_content=BOTH), ["json"], is_stored=True, is_passed_on=False)
+    assert values.value_in(end, conf(accept_content=BOTH)) == PAIRS
+    assert values.value_in(end, conf(accept_content=["json"])) == {"7": [1, 2]}
+
+
+def test_a_result_serializer_alone_does_not_accept_pickle():
+    writing_only = conf(result_serializer="pickle", accept_content=["json"])
+    end = values.end_with(PAIRS, writing_only, ["json"], is_stored=True, is_passed_on=False)
+    assert values.value_in(end, writing_only) == PAIRS
+    pickled = {"type": "application/x-python-serialize", "encoding": "binary", "value": b64encode(pickle.dumps(1))}
+    with pytest.raises(ContentDisallowed):
+        values.value_in(pickled, writing_only)
+
+
+def test_an_older_release_finds_its_own_form_and_a_replay_its_digest():
+    message = {
+        "headers": {"task": "values.give", "id": "an-id"},
+        "body": "[[], {}, {}]",
+        "content-type": "application/json",
+        "content-encoding": "utf-8",
+        "properties": {"body_encoding": "utf-8", "delivery_info": {}},
+        "queue": "celery",
+    }
+    older = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
+    end = values.end_with(PAIRS, conf(accept_content=BOTH), ["pickle"], is_stored=True, is_passed_on=True)
+    assert end.items() > older.items()
+
+    def digest(end):
+        ORIGIN.set(Origin("a reader", "an event"))
+        return announcement(message, **end).options["labels"][DIGEST_LABEL]
+
+    assert Context().run(digest, end) == Context().run(digest, older)
