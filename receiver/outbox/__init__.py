@@ -5,6 +5,7 @@
 
 request, keys         the row of a task, and its key if it is submitted without one
 insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
+order                 the place of a new row in the relay's line, and how late a waiting row is
 alone, idle           commits a task by itself, and keeps the connections for that
 progress              the query with which the application reads a task's state and result
 relay                 submits the committed rows; it runs in every receiver

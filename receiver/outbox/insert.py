@@ -57,7 +57,7 @@ _INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s, UNHEX(%(request_hex)s),"
     " %(request_bytes)s, %(request_sha256)s, %(trace)s, {}, UTC_TIMESTAMP(6),"
-    " SUBDATE(UTC_TIMESTAMP(6), %(priority)s)) "
+    " SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(head_start_s)s SECOND)) "
 )
 
 

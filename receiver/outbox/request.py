@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from types import MappingProxyType
 from typing import Any, Final, TypedDict, cast
 
@@ -23,6 +23,7 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
+from receiver.outbox.order import head_start_s
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 NO_QUEUE: Final = ""
@@ -92,7 +93,7 @@ def row_of(
         "request_hex": text.hex(),
         "request_bytes": len(text),
         "request_sha256": submission.digest(request, document["payload"]),
-        "priority": request.priority,
+        "head_start_s": head_start_s(request, datetime.now(UTC).replace(tzinfo=None)),
         "trace": None if trace is None else trace.text,
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):

@@ -12,6 +12,8 @@ from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.event_sql import NOW
 from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import changed
+from receiver.outbox.claims import LEASE_S
+from receiver.outbox.order import lateness
 from receiver.outbox.outcome import State
 from receiver.outbox.replayed import is_held, is_unchecked
 from receiver.outbox.request import NO_QUEUE, valid_time
@@ -35,7 +37,7 @@ _ENTRY: Final = ", ".join(
     name if name.endswith("_at") else f"CAST({name} AS BINARY)"
     for name in "operation_key state handler created_at task_id reason queue_id due_at chosen_queue_id".split()  # noqa: SIM905
 )
-_COUNTED: Final = "CAST(operation_key AS BINARY), created_at, CAST(reason AS BINARY) AS reason"
+_COUNTED: Final = "CAST(operation_key AS BINARY), created_at, due_at, CAST(reason AS BINARY) AS reason"
 _BY_STATE: Final = "receiver_outbox FORCE INDEX (by_state) WHERE state = $state AND queue_id = $queue_id"
 _CHANGE: Final = "receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6)"
 _THESE: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
@@ -46,8 +48,8 @@ RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHER
 GROUPS: Final = sql(
     f"SELECT CAST(state AS BINARY), CAST(queue_id AS BINARY) FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}"
 )
-COUNT: Final = sql(
-    "SELECT COUNT(*), MIN(created_at), MAX(reason) FROM"
+SAMPLE: Final = sql(
+    "SELECT created_at, due_at, reason FROM"
     f" ((SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at LIMIT {MOST}) UNION"
     + "".join(
         f" (SELECT {_COUNTED} FROM {_BY_STATE} AND due_at > SUBDATE(UTC_TIMESTAMP(6), {days}) ORDER BY due_at LIMIT 1)"
@@ -56,10 +58,10 @@ COUNT: Final = sql(
     )
     + f" (SELECT {_COUNTED} FROM {_BY_STATE} ORDER BY due_at DESC LIMIT 1)) AS found"
 )
-"""Count the rows of a state and queue, with the oldest `created_at` and one reason, without reading all of them.
+"""Enough rows of a state and queue to count them up to MOST, and to find the one that is latest.
 
-The index is ordered by `due_at`, which each step of priority moves a day back. So the oldest row may be the first of
-any of these days. A row that has failed goes to the end of the order, so the last row is read too.
+The index is ordered by `due_at`, which each step of priority moves a day back. So that row may be the first of any of
+these days. A row that has failed goes to the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
     f"SELECT {_ENTRY} FROM {_BY_STATE} AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
@@ -122,7 +124,7 @@ class Listed(NamedTuple):
 class Summary(NamedTuple):
     """The numbers of waiting and refused rows of the outbox.
 
-    `behind_s` is the age of the oldest waiting row, and `reason` why one of the waiting rows was not submitted.
+    `behind_s` is the greatest `lateness` of a waiting row, and `reason` why one of them was not submitted.
     `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
 
     Of the refused rows, a replay has left those in `held` to a person, and has yet to compare `unchecked` ones with
@@ -178,12 +180,11 @@ class Outbox:
                 refused += await self._page(state, queue_id)
             if state != State.WAITING:
                 continue
-            ((count, oldest, reason),) = await self._fetch(COUNT, state=state, queue_id=queue_id)
-            if count:
+            if sample := await self._fetch(SAMPLE, state=state, queue_id=queue_id):
                 found = found._replace(
-                    waiting=found.waiting + min(count, MOST),
-                    behind_s=max(found.behind_s, (await self.now() - valid_time(oldest)).total_seconds()),
-                    reason=found.reason or reason,
+                    waiting=found.waiting + min(len(sample), MOST),
+                    behind_s=max(found.behind_s, await self._behind_s(queue_id, sample)),
+                    reason=found.reason or next((reason for _, _, reason in sample if reason), None),
                     unserved=found.unserved + (() if queue_id in served else (queue_id,)),
                 )
         return found._replace(
@@ -192,6 +193,15 @@ class Outbox:
             unchecked=sum(is_unchecked(one.reason) for one in refused),
             changed=await self.listed(other_arguments),
         )
+
+    async def _behind_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
+        last = await self._fetch(BEFORE_LATEST, state=State.SUBMITTED.value, queue_id=queue_id, count=0)
+        sent_at = valid_time(last[0][0]) if last else datetime.min  # noqa: DTZ901 - the columns have no zone
+        now = await self.now()
+        return max(
+            lateness(valid_time(created_at), valid_time(due_at), now, sent_at=sent_at, lease_s=LEASE_S)
+            for created_at, due_at, _ in sample
+        ).total_seconds()
 
     async def dismiss_changed(self) -> list[str]:
         """Stop reporting the tasks that had other arguments in a replay. Return their keys."""

@@ -7,10 +7,23 @@ import sys
 import warnings
 import weakref
 from contextvars import ContextVar
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
-from sqlalchemy import Engine, Insert, String, TextClause, TypeDecorator, bindparam, event, func, literal_column, null
+from sqlalchemy import (
+    Engine,
+    Insert,
+    Integer,
+    String,
+    TextClause,
+    TypeDecorator,
+    bindparam,
+    event,
+    func,
+    literal_column,
+    null,
+    type_coerce,
+)
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
@@ -88,18 +101,21 @@ class _Hex(TypeDecorator[str]):
         return func.unhex(bindparam)
 
 
+class _SecondsAgo(TypeDecorator[int]):
+    """A time, given as the seconds before the database's clock. It is a type for the same reason."""
+
+    impl = Integer
+    cache_ok = True
+
+    def bind_expression(self, bindparam: BindParameter[int]) -> ColumnElement[int]:
+        return func.timestampadd(literal_column("SECOND"), -type_coerce(bindparam, Integer), _NOW)
+
+
 _HEX: Final = _Hex()
-
-
-@cache
-def _with_priority(priority: int) -> TaskInsert:
-    """Return the part of the INSERT that all tasks of a priority share. Only ten priorities are valid."""
-    now = func.utc_timestamp(literal_column("6"))
-    # Relays send in the order of `due_at`, so each step of priority puts a task a day ahead of the others.
-    due_at = func.subdate(now, priority)
-    return TaskInsert(receiver_outbox).values(
-        state=literal_column("'waiting'"), reason=null(), created_at=now, due_at=due_at
-    )
+_SECONDS_AGO: Final = _SecondsAgo()
+_NOW: Final = func.utc_timestamp(literal_column("6"))
+_SHARED: Final = TaskInsert(receiver_outbox).values(state=literal_column("'waiting'"), reason=null(), created_at=_NOW)
+"""The part of the INSERT that all tasks share."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -134,8 +150,8 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
         if_known = _BY_PAYLOAD.bindparams(**compared)
     else:
         if_known = _BY_EITHER_CONTENT.bindparams(earlier_sha256=earlier) if earlier else _BY_CONTENT
-    insert = _with_priority(row.pop("priority"))
-    insert = insert.values(**row, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
+    due_at = bindparam("head_start_s", row.pop("head_start_s"), type_=_SECONDS_AGO)
+    insert = _SHARED.values(**row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
     # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
     insert._post_values_clause = if_known  # noqa: SLF001
     insert.key = row["operation_key"]

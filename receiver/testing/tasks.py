@@ -32,7 +32,7 @@ from receiver.inbox.access import Rows, sql
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import CALL_S
 from receiver.outbox.claims import MARK_SUBMITTED, POSTPONE
-from receiver.outbox.request import task_in
+from receiver.outbox.request import task_in, valid_time
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Revoked
 from receiver.quarantine.notice import named_insert, notice_of
@@ -51,7 +51,7 @@ _LIMITS: Final = Limits()
 _DELIVERIES: Final = 1000
 """A task may retry without end, but a test must end."""
 _WAITING: Final = sql(
-    "SELECT operation_key, queue_id, request FROM receiver_outbox WHERE state = 'waiting'"
+    "SELECT operation_key, queue_id, request, created_at FROM receiver_outbox WHERE state = 'waiting'"
     " ORDER BY due_at, operation_key LIMIT 100000"
 )
 
@@ -133,8 +133,11 @@ def run_tasks_sync(
 
 
 async def _waiting(lane: Lane, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
+    """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
     rows = await Rows(lane, {}, CALL_S).fetch(_WAITING)
-    tasks = [(key, queue_id, task_in(request, queue_id)) for key, queue_id, request in rows]
+    rows = sorted(rows, key=lambda row: valid_time(row[3]))
+    tasks = [(key, queue_id, task_in(request, queue_id)) for key, queue_id, request, _ in rows]
+    tasks.sort(key=lambda one: -one[2].priority)
     return [one for one in tasks if delayed or not (one[2].delay_ms or one[2].not_before)]
 
 

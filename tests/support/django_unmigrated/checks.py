@@ -13,6 +13,6 @@ class Tables(TransactionTestCase):
     def test_a_task_is_written_ahead_by_its_priority(self):
         with transaction.atomic(), connection.cursor() as cursor:
             outbox.submit("charge", {}, key="order-1", priority=9)
-            cursor.execute("SELECT DATEDIFF(created_at, due_at) FROM receiver_outbox")
+            cursor.execute("SELECT TIMESTAMPDIFF(DAY, due_at, created_at) FROM receiver_outbox")
             assert cursor.fetchone() == (9,)
         assert [one.key for one in submitted_sync()] == ["order-1"]
