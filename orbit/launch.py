@@ -19,6 +19,7 @@ from orbit.runtime.process.lifetime import FAILURE, INTERRUPTED, READER_LEFT, be
 
 USAGE: Final = 2
 _OF_A_RECEIVER: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE", "DJANGO_SETTINGS_MODULE")
+_CREDENTIALS: Final = ("ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE")
 
 
 def orbit() -> NoReturn:
@@ -26,11 +27,16 @@ def orbit() -> NoReturn:
     _start("orbit", "orbit.cli.main:main", drains=("serve", "worker"), obj=_variables_of_client)
 
 
-def _variables_of_client() -> Mapping[str, str]:
-    """Return the environment. Without ORBIT_URL, the receiver's settings may lead to an Orbit, which is then used."""
-    if os.environ.get("ORBIT_URL") or not any(map(os.environ.get, _OF_A_RECEIVER)):
+def _variables_of_client(*, starts_node: bool = True) -> Mapping[str, str]:
+    """Return the environment. If it lacks the URL or a credential, the receiver's settings may lead to an Orbit.
+
+    A complete one is left alone, because a token in the settings would replace that of an operator's credentials file.
+    With `starts_node`, an embedded Orbit is started for the command.
+    """
+    is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
+    if is_complete or not any(map(os.environ.get, _OF_A_RECEIVER)):
         return os.environ
-    variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")()
+    variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")(starts_node=starts_node)
     return variables
 
 

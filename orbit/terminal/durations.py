@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
+from itertools import pairwise
 from typing import Any, Final
 
 import click
@@ -29,6 +30,7 @@ _CALENDAR: Final = re.compile(r"M|(?i:mos?|mon|months?|y|yrs?|years?)")
 # Not three digits after the point, because 1.000s can mean a thousand seconds.
 _PART: Final = re.compile(r"([0-9]{1,6}(?:\.[0-9]{1,2})?) ?([A-Za-z]+) ?")
 _WHOLE: Final = re.compile(f"(?:{_PART.pattern}){{1,5}}")
+_LONGEST_WRITTEN: Final = timedelta(days=999_999)
 _FORM: Final = "a duration such as 500ms, 90s, 1h30m or 7d"
 
 
@@ -45,16 +47,48 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes 
         """Convert the text of an argument."""
         if isinstance(value, timedelta):
             return value
-        text = _JOINER.sub(" ", " ".join(value.split()))
+        text = _plain(value)
         parts = _PART.findall(text) if _WHOLE.fullmatch(text) else []
         if any(_CALENDAR.fullmatch(unit) for _, unit in parts):
             self.fail(f"months and years have no fixed length, and M can mean months; give {_FORM}", param, ctx)
         if not parts or any(unit.lower() not in _SPELLINGS for _, unit in parts):
             self.fail(f"has no unit; give {_FORM}" if text.isdigit() else f"must be {_FORM}", param, ctx)
-        duration = sum((timedelta(**{_SPELLINGS[unit.lower()]: float(n)}) for n, unit in parts), timedelta())
+        duration = sum((_length(count, unit) for count, unit in parts), timedelta())
         if not self._shortest <= duration <= self._longest:
             self.fail(f"must be between {in_words(self._shortest)} and {in_words(self._longest)}", param, ctx)
         return duration
+
+
+def doubt_about(text: str) -> str | None:
+    """Return how the author of a valid duration may have misread it, or None."""
+    parts = _PART.findall(_plain(text))
+    if parts[0][1] == "m":  # in 1h30m, nobody takes it for months
+        return "m means minutes, not months"
+    # The parts of one duration, such as 1d 12h, are each less than the unit before them.
+    if any(_length(*later) >= _length("1", unit) for (_, unit), later in pairwise(parts)):
+        return "times that follow each other are added up"
+    return None
+
+
+def _plain(text: str) -> str:
+    return _JOINER.sub(" ", " ".join(text.split()))
+
+
+def _length(count: str, unit: str) -> timedelta:
+    return timedelta(**{_SPELLINGS[unit.lower()]: float(count)})
+
+
+def spelled_out(duration: timedelta) -> str:
+    """Write a duration with the full names of its units, such as `1 day 12 hours`, which `Duration` can read.
+
+    A negative one becomes zero, and a huge one the longest that can be written. `Duration` then names its limits.
+    """
+    rest, parts = min(max(duration, timedelta()), _LONGEST_WRITTEN), []
+    for name in _UNITS.values():
+        count, rest = divmod(rest, timedelta(**{name: 1}))
+        if count:
+            parts.append(f"{count} {name.removesuffix('s') if count == 1 else name}")
+    return " ".join(parts) or "0 seconds"
 
 
 def in_words(duration: timedelta) -> str:

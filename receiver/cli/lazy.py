@@ -33,7 +33,11 @@ class LazyCommand(click.Command):
 
         module = work.__module__.rpartition(".")[2]
         prepare(module, work.__name__, ctx.params.get("log_level"))
-        # Parse again, because Django's settings can have added the variable of an option, such as RECEIVER_HTTP.
-        with self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent) as again:
+        with self._parse_again(ctx) as again:
+            again.obj = lambda: self._parse_again(ctx).params  # for `work`, which finds Django's settings later
             again.params.pop("log_level", None)
             return again.invoke(work, **again.params)
+
+    def _parse_again(self, ctx: click.Context) -> click.Context:
+        """Django's settings can have added the variable of an option since the first time, such as RECEIVER_HTTP."""
+        return self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent)

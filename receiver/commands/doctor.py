@@ -22,6 +22,7 @@ from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver.commands.errors import expected, sentence
 from receiver.commands.orbit import orbit_variables
+from receiver.commands.retention import doubt_about_retention
 from receiver.commands.run import FAILURE, run
 from receiver.commands.status import survey
 from receiver.consume.run import find_subscription
@@ -166,7 +167,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         starts &= check.state is not State.FAILED
         yield check
     if settings is not None and starts:
-        for check in await _retention(settings):
+        for check in await _retention(settings, variables):
             yield check
         facts, found, silent = await survey(settings, None)
         for reason in silent:
@@ -283,7 +284,7 @@ async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
     return Check(State.OK, name)
 
 
-async def _retention(settings: ConsumeSettings) -> list[Check]:
+async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) -> list[Check]:
     if settings.retention is None:
         return []
     try:
@@ -294,6 +295,8 @@ async def _retention(settings: ConsumeSettings) -> list[Check]:
             found = [Check(State.FAILED, "retention", *one) for one in await lacks(client, lane)]
     except expected() as error:
         return [Check(State.FAILED, "retention", sentence(error))]
+    if not found and (doubt := doubt_about_retention(variables, settings.retention)):
+        return [Check(State.WARNING, "retention", doubt)]
     finished, failed = map(in_words, settings.retention)
     return found or [Check(State.OK, "retention", f"`receiver work` keeps tasks for {finished}, if failed {failed}")]
 

@@ -53,6 +53,12 @@ def prepare(command: str, function: str, log_level: str | None) -> None:
         configure_logging(log_level or "WARNING", prints_data=command not in SERVICES)
 
 
+def current_options() -> Mapping[str, Any]:
+    """Return the command's options, with the values that their variables have now. Raises UsageError."""
+    options: Mapping[str, Any] = click.get_current_context().obj()
+    return options
+
+
 def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
     """Read the settings from the environment. Ends the process with 2 if one is wrong.
 
@@ -69,10 +75,13 @@ def reach_embedded() -> Mapping[str, str]:
         return orbit_variables()
 
 
-def orbit_command_variables() -> Mapping[str, str]:
-    """Return the variables for a command of `orbit` that has no ORBIT_URL: Django's, and those of an embedded Orbit."""
+def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
+    """Add Django's settings to the environment of a command of `orbit`, and return its variables.
+
+    With `starts_node`, these lead to an embedded Orbit, if the database has one.
+    """
     os.environ.update(read_settings(partial(from_django, stores=False)))
-    return reach_embedded()
+    return reach_embedded() if starts_node else os.environ
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import dataclasses
 import os
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -31,7 +32,8 @@ from receiver.app.start import declare_schedules, subscribed
 from receiver.app.worker import working
 from receiver.commands.errors import log_end
 from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
-from receiver.commands.run import FAILURE, USAGE, fail, read_settings, run, say
+from receiver.commands.retention import doubt_about_retention
+from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
 from receiver.commands.serving import page_of
 from receiver.consume.run import DRAIN_S, consume, reach_orbit
 from receiver.django.config import APP_NAME, from_django, from_running_django, is_debug
@@ -83,6 +85,7 @@ def work(
         name = read_settings(lambda _: _find_celery_app(celery_app))
     os.environ[VARIABLE] = read_settings(partial(_app_name, name))
     os.environ.update(read_settings(from_running_django))  # the app's module may have named Django's settings
+    http, page = itemgetter("http", "page")(current_options())  # Django's settings can have their variables
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     settings = read_settings(load_consume)
@@ -106,6 +109,8 @@ def work(
     drain_s = _drain_s(drain, waits_for_tasks=requests is None and any(one.waits_for_tasks for one in companions))
     collect_less_often()
     warn_of_exposure(settings.dsn)
+    if reason := doubt_about_retention(os.environ, settings.retention):
+        _log.warning("retention may not be as meant", reason=reason)
     if not run(_work(app, settings, drain_s, http, page_of(page), requests=requests, companions=companions)):
         fail("stopped before the drain was complete", FAILURE)
 

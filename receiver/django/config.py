@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from contextlib import suppress
+from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -93,7 +94,7 @@ def from_running_django(
     advice.program = advice.program or advice.IN_DJANGO
     settings, database = django_settings(), _database()
     found = {
-        name: _text(name, int(value) if isinstance(value, bool) else value)
+        name: _as_variable(name, value)
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
         and name != DEFAULTS_SETTING  # a dict, which the App reads itself
@@ -161,6 +162,15 @@ def _value(database: Mapping[str, Any], setting: str | None, option: str, older:
     if old and (not value or getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"):
         value = old
     return _text(f"{setting or option} in DATABASES", value or "")
+
+
+def _as_variable(name: str, value: object) -> str:
+    """Return the text that a variable needs to mean the same as this value of a setting."""
+    if isinstance(value, timedelta):
+        from orbit.terminal.durations import spelled_out  # it loads click, which a program may not need otherwise
+
+        return spelled_out(value)
+    return _text(name, int(value) if isinstance(value, bool) else value)
 
 
 def _text(name: str, value: object) -> str:

@@ -30,11 +30,16 @@ def parse_retention(text: str) -> Retention | Literal["off"]:
     """Read `7d`, `7d,failed=30d` or `off`. Raises SettingsError."""
     if text.strip().lower() == "off":
         return "off"
-    times = [_duration(one) for one in _FAILED.split(text, maxsplit=1)]
+    times = [_duration(one) for one in times_in(text)]
     retention = Retention(finished=times[0], failed=times[-1])
     if retention.failed < retention.finished:
         raise SettingsError(RETENTION_VARIABLE, "must keep failed tasks at least as long as the others")
     return retention
+
+
+def times_in(text: str) -> list[str]:
+    """Split a setting into the time for all tasks and, if it has one, the time for failed ones."""
+    return _FAILED.split(text, maxsplit=1)
 
 
 def _duration(text: str) -> timedelta:

@@ -4,8 +4,12 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
+from orbit.terminal.durations import spelled_out
+from receiver.commands.retention import doubt_about_retention
 from receiver.settings import load_consume, wrong
 
 VARIABLES = {
@@ -41,3 +45,44 @@ def test_a_doubtful_setting_is_refused(text):
     with pytest.raises(SettingsError, match="RECEIVER_RETENTION") as caught:
         load_consume(variables)
     assert list(wrong(variables)) == [str(caught.value)]
+
+
+def doubt(text):
+    variables = VARIABLES | {"RECEIVER_RETENTION": text}
+    return doubt_about_retention(variables, load_consume(variables).retention)
+
+
+@pytest.mark.parametrize(
+    ("text", "means"),
+    [
+        ("6m", "after 6 minutes."),
+        ("6m 15d", "after 15 days 6 minutes."),
+        ("6m,failed=1d", "after 6 minutes, and failed ones after 1 day."),
+        ("7d 30d", "after 37 days."),
+        ("30 days and 7 days", "after 37 days."),
+        ("1w 30d", "after 37 days."),
+        ("12h 7d", "after 7 days 12 hours."),
+        ("1h,failed=7d 30d", "after 1 hour, and failed ones after 37 days."),
+    ],
+)
+def test_a_setting_that_can_be_misread_is_spelled_out(text, means):
+    assert doubt(text).startswith("RECEIVER_RETENTION: ")
+    assert means in doubt(text)
+
+
+@pytest.mark.parametrize("text", ["", "off", "7d", "6min", "6 minutes", "1h30m", "1d 12h", "1w 3d", "7d,failed=30d"])
+def test_a_clear_setting_gets_no_warning(text):
+    assert doubt(text) is None
+
+
+@given(st.integers(1000, 36_500 * DAY_S * 1000))
+def test_a_timedelta_of_django_keeps_its_length_and_gets_no_warning(milliseconds):
+    text = spelled_out(length := timedelta(milliseconds=milliseconds))
+    assert load_consume(VARIABLES | {"RECEIVER_RETENTION": text}).retention == (length, length)
+    assert doubt(text) is None
+
+
+@pytest.mark.parametrize("length", [timedelta(), timedelta(days=-7), timedelta.max])
+def test_a_timedelta_beyond_the_limits_is_told_them(length):
+    with pytest.raises(SettingsError, match="between 1s and 36500d"):
+        doubt(spelled_out(length))
