@@ -6,9 +6,9 @@ lost connection, a timeout, a cancellation) raises CommitUnconfirmed. Only this 
 connection is then dropped and never used again.
 
 A transaction with n statements takes n + 1 round trips, because with autocommit=0 the first statement opens it. A lane
-never pings, and never reconnects in an open transaction, because a new session would answer COMMIT with OK although
-there is nothing to commit. For the same reason, COMMIT is only sent if the server's status flag says that a transaction
-is open.
+only pings while it is unused. It never reconnects in an open transaction, because a new session would answer COMMIT
+with OK although there is nothing to commit. For the same reason, COMMIT is only sent if the server's status flag says
+that a transaction is open.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 from orbit.mysql.connection.dial import Dialer
 from orbit.mysql.connection.driver import Connection, errno_of
 from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.connection.keepalive import Keepalive
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
     BUDGET_SPENT,
@@ -94,6 +95,7 @@ class Lane:
         self._times = times
         self._hosts = Hosts(dsn.hosts) if hosts is None else hosts
         self._dialer = Dialer(dsn, times, self._hosts, name=name, only_reads=only_reads)
+        self._keepalive = Keepalive(times, times.wait_timeout_for(only_reads=only_reads))
         self._only_reads = only_reads
         self._time_zone = dsn.time_zone
         self._connection: Connection | None = None
@@ -217,22 +219,26 @@ class Lane:
     def _release(self) -> None:
         self._busy = False
         self._used_at = idle_clock()
+        if self._connection is not None and not self._connection.lost:
+            self._keepalive.start(self._connection)
         if self._allowance is not None:
             self._allowance.leave(self)
 
     async def _ready(self, deadline: float) -> Connection:
         if (allowance := self._allowance) is not None:
             await allowance.enter(self, deadline)
-        now = asyncio.get_running_loop().time()
+        clock = asyncio.get_running_loop().time
+        await self._keepalive.answered(deadline - clock())
+        now = clock()
         if now >= deadline:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT)
+        if idle_clock() - self._used_at > self._times.idle_s or self._keepalive.overdue:
+            await self.hang_up()
+        self._stop_keepalive()
         if self._connection is not None and self._connection.lost:
             self._drop()
             self._hosts.lost(self._generation)
-        if self._connection is not None and (
-            idle_clock() - self._used_at > self._times.idle_s
-            or self._hosts.outdated(self._generation, self._opened_at, now)
-        ):
+        if self._connection is not None and self._hosts.outdated(self._generation, self._opened_at, now):
             await self.hang_up()
         if self._connection is None:
             dial = self._dialer.dial
@@ -371,6 +377,7 @@ class Lane:
 
     async def hang_up(self) -> None:
         """Close the connection while no statement is under way. The next call opens another one."""
+        self._stop_keepalive()
         connection, self._connection = self._connection, None
         if connection is None:
             return
@@ -378,7 +385,13 @@ class Lane:
             await _release_locks(connection, self._times.cleanup_s)
         await connection.leave(self._times.cleanup_s)
 
+    def _stop_keepalive(self) -> None:
+        if self._connection is not None and self._keepalive.pinging:
+            self._connection.drop()
+        self._keepalive.stop()
+
     def _drop(self) -> None:
+        self._keepalive.stop()
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.drop()

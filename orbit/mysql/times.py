@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import time
 from dataclasses import dataclass
 from typing import Final
+
+_SPARE_S: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,10 +25,11 @@ class LaneTimes:
     cleanup_s: float = 0.5
     """For ROLLBACK or COM_QUIT. After that, the connection is dropped."""
     idle_s: float = 20.0
-    """A connection that was unused for longer is replaced before the next transaction. Less than `wait_timeout_s`."""
+    """A connection that was unused for longer is replaced before the next transaction."""
     unacknowledged_s: float = 5.0
     """TCP_USER_TIMEOUT: the connection ends if sent data is not acknowledged for this time (RFC 5482)."""
     wait_timeout_s: int = 30
+    """The server waits at most so long for a silent client. See `wait_timeout_for`."""
     row_lock_s: int = 2
     metadata_lock_s: int = 3
 
@@ -33,8 +37,17 @@ class LaneTimes:
         floats = (self.connect_s, self.statement_s, self.commit_s, self.cleanup_s, self.idle_s, self.unacknowledged_s)
         if min(floats) <= 0 or min(self.wait_timeout_s, self.row_lock_s, self.metadata_lock_s) < 1:
             raise ValueError("the times of a lane must be positive")
-        if self.idle_s >= self.wait_timeout_s:
-            raise ValueError("idle_s must be below wait_timeout_s")
+
+    def wait_timeout_for(self, *, only_reads: bool) -> int:
+        """Return how long the server waits for a silent client, before it ends the session and releases its locks.
+
+        For a lane that can lock rows, this is as short as it can be without ending a transaction that could still
+        commit. Our own transactions only ever wait for a statement, so a pause of more than `statement_s` ends them
+        anyway. One with a user's function also waits for that, so its whole budget must be below the result.
+        """
+        if only_reads:
+            return self.wait_timeout_s
+        return math.ceil(min(self.wait_timeout_s, self.statement_s + _SPARE_S))
 
 
 DEFAULT_TIMES: Final = LaneTimes()

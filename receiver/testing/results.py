@@ -13,6 +13,7 @@ import msgspec
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
+from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
@@ -103,8 +104,10 @@ async def apply(
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
+    # MySQL must wait for a handler that takes its time, as in a debugger.
+    times = LaneTimes(statement_s=timeout_s) if timeout_s > CALL_S else DEFAULT_TIMES
     try:
-        async with Lane(database, name="receiver-testing") as lane:
+        async with Lane(database, times, name="receiver-testing") as lane:
             on_result = Handler(handler, mistakes, name)
             store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome

@@ -17,6 +17,7 @@ from pymysql.constants import CR
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
+from orbit.mysql.connection.driver import watch_socket
 from orbit.mysql.connection.session import READ_VERSION, hides_product, read_only_statement, set_statement
 from orbit.mysql.dsn import DSN, is_socket
 from orbit.network.connect import connect as connect_tcp
@@ -41,8 +42,11 @@ def connect(
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     """Connect to the first host that answers. If there are several, it must also accept writes.
 
-    `answer_s` is the time limit for each answer. None means no limit, for DDL. Raises the last host's
-    pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in ssl_ca cannot be used.
+    `answer_s` is the time limit for each answer. None is for DDL, which can take hours: the answers of the login then
+    have CONNECT_S, and later ones may take for as long as the server's machine acknowledges TCP's keepalive.
+
+    Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in
+    ssl_ca cannot be used.
     """
     try:
         context = ssl_context(dsn.ssl)
@@ -64,8 +68,8 @@ def connect(
                 charset="utf8mb4",
                 autocommit=None,
                 ssl=context,
-                read_timeout=answer_s,
-                write_timeout=answer_s,
+                read_timeout=answer_s or CONNECT_S,
+                write_timeout=answer_s or CONNECT_S,
             )
             version = _settle(connection, settings, autocommit=autocommit)
         except pymysql.OperationalError:
@@ -73,6 +77,7 @@ def connect(
                 raise
             continue
         if last or not _read_only(connection, version):
+            connection._read_timeout = answer_s  # noqa: SLF001 - the driver has no public way to change it
             return connection
         connection.close()
     raise AssertionError("a DSN has at least one host")
@@ -120,7 +125,9 @@ def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymy
 async def _open(host: str, port: int) -> socket.socket:
     async with asyncio.timeout(CONNECT_S):
         if not is_socket(host):
-            return await connect_tcp(host, port)
+            tcp = await connect_tcp(host, port)
+            watch_socket(tcp, IDLE_S)
+            return tcp
         with socket.socket(socket.AF_UNIX) as link:
             link.setblocking(False)
             await asyncio.get_running_loop().sock_connect(link, host)

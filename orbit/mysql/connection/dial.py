@@ -132,7 +132,7 @@ class Dialer:
         if hides_product(version) and (rows := (await connection.send(READ_VERSION.encode())).rows):
             version = connection.server_version = rows[0][0]
         settings = set_statement(
-            idle_s=times.wait_timeout_s,
+            idle_s=times.wait_timeout_for(only_reads=self._only_reads),
             row_lock_s=times.row_lock_s,
             metadata_lock_s=times.metadata_lock_s,
             only_reads=self._only_reads,

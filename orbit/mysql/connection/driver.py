@@ -233,18 +233,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         if self._unix_socket:
             return
         assert self._writer is not None
-        link = self._writer.transport.get_extra_info("socket")
-        options = {
-            "TCP_KEEPIDLE": _KEEPALIVE_IDLE_S,
-            "TCP_KEEPALIVE": _KEEPALIVE_IDLE_S,  # its name on macOS
-            "TCP_KEEPINTVL": _KEEPALIVE_INTERVAL_S,
-            "TCP_KEEPCNT": _KEEPALIVE_PROBES,
-            "TCP_USER_TIMEOUT": int(unacknowledged_s * 1000),
-        }
-        for name, value in options.items():
-            # Where the system lacks an option, the deadlines of statements still find a dead connection.
-            with suppress(AttributeError, OSError):
-                link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        watch_socket(self._writer.transport.get_extra_info("socket"), unacknowledged_s)
 
     async def read_data(self) -> bytes:
         """Read the content of the next packet. Raises the error that it contains."""
@@ -295,6 +284,21 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         if self._ssl_context is not None and not self.server_capabilities & CLIENT.SSL:
             raise LoginRefused("the server offers no TLS")
         await super()._request_authentication()
+
+
+def watch_socket(link: socket.socket, unacknowledged_s: float) -> None:
+    """Let the kernel end a TCP connection with keepalive, if its other end acknowledges nothing for so long."""
+    options = {
+        "TCP_KEEPIDLE": _KEEPALIVE_IDLE_S,
+        "TCP_KEEPALIVE": _KEEPALIVE_IDLE_S,  # its name on macOS
+        "TCP_KEEPINTVL": _KEEPALIVE_INTERVAL_S,
+        "TCP_KEEPCNT": _KEEPALIVE_PROBES,
+        "TCP_USER_TIMEOUT": int(unacknowledged_s * 1000),
+    }
+    for name, value in options.items():
+        # Where the system lacks an option, the deadlines of statements still find a dead connection.
+        with suppress(AttributeError, OSError):
+            link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def from_driver(error: BaseException) -> bool:

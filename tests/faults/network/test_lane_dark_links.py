@@ -18,15 +18,17 @@ from tests.support.database.lanes import (
     COUNT,
     INSERT,
     PATIENCE_S,
+    PATIENT,
     Gate,
     LaneBench,
+    holding,
     inserting,
     proxied_lane,
     settled,
     until,
 )
 from tests.support.timeouts import time_out, timing_out
-from toxiproxy import CutAfterStatement, DarkLink, End, MySQLProxy
+from toxiproxy import CutAfterStatement, DarkLink, End, MySQLProxy, Point
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -242,25 +244,17 @@ async def test_with_more_to_send_than_the_link_takes(bench: LaneBench) -> None:
 async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -> None:
     """The server cannot see that the client is gone; the session's own short wait_timeout ends it."""
     await bench.sql("INSERT INTO t (id) VALUES ('hot')")
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
-        times = replace(TIMES, wait_timeout_s=25)
-        vanishing = bench.lane(times, dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
-        armed, stuck = proxy.arm(DarkLink(after_statement=3)), asyncio.Event()
-
-        async def work(transaction: Transaction) -> None:
-            await transaction.execute(BUMP, {"id": "hot"})
-            assert await transaction.fetch_one(Statement("SELECT @@wait_timeout")) == (times.wait_timeout_s,)
-            # The limit only becomes short with the last statement that arrives.
-            await transaction.execute(Statement("SET SESSION wait_timeout = 1"))
-            stuck.set()
-            await transaction.execute(INSERT, {"id": "a"})
-
-        async with timing_out(TIMES.statement_s, after=stuck):
-            with pytest.raises(NotCommitted):
-                await vanishing.run(work, budget_s=BUDGET_S)
+    async with proxied_lane(bench, replace(DEFAULT_TIMES, connect_s=PATIENCE_S)) as (proxy, vanishing):
+        armed, gate = proxy.arm(DarkLink(after_statement=1)), Gate()
+        silent = asyncio.create_task(vanishing.run(holding("hot", gate), budget_s=BUDGET_S))
+        await gate.reached()
         assert armed.fired
-        waiting = bench.lane(replace(DEFAULT_TIMES, row_lock_s=10, statement_s=12.0))
-        await waiting.run(lambda tx: tx.execute(BUMP, {"id": "hot"}), budget_s=PATIENCE_S)
+        # The server measures both times, so a slow machine does not matter.
+        waiting = bench.lane(replace(PATIENT, row_lock_s=8))
+        await waiting.run(lambda tx: tx.execute(BUMP, {"id": "hot"}), budget_s=BUDGET_S)
+        assert not proxy.journal.at(Point.CLIENT_CLOSED), "the client has said nothing"
+        silent.cancel()
+        await asyncio.wait([silent])
         proxy.heal()
     assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
 

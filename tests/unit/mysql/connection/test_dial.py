@@ -131,11 +131,10 @@ def test_without_tls_there_is_no_context() -> None:
         {"wait_timeout_s": 0},
         {"row_lock_s": 0},
         {"metadata_lock_s": 0},
-        {"idle_s": 30.0, "wait_timeout_s": 30},
     ],
 )
 def test_times_that_make_no_sense_are_refused(changes: dict[str, float]) -> None:
-    with pytest.raises(ValueError, match=r"lane must be positive|below wait_timeout_s"):
+    with pytest.raises(ValueError, match="lane must be positive"):
         replace(LaneTimes(), **changes)  # type: ignore[arg-type]  # - mypy cannot see which field is which
 
 
