@@ -211,6 +211,10 @@ LOCK_WAIT_TIMEOUT: Final = 1205
 DEADLOCK: Final = 1213
 TOOK_TOO_LONG: Final = 3024
 
+_CLIENT_ERRORS: Final = range(2000, 3000)
+"""The client itself uses these for connection errors."""
+_CLIENT_PACKET_TOO_LARGE: Final = 2020
+
 BUDGET_SPENT: Final = "the budget was spent"
 
 # The server closes the connection after these errors, although they are not connection errors.
@@ -238,8 +242,7 @@ def classify(stage: Stage, errno: int | None, *, oceanbase: bool = True) -> Kind
     known = TABLE[stage].get(errno)
     if known is not None:
         return known
-    # The client itself uses 2000 to 2999 for connection errors.
-    return Kind.RECONNECT if 2000 <= errno <= 2999 else Kind.BACK_OFF
+    return Kind.RECONNECT if errno in _CLIENT_ERRORS else Kind.BACK_OFF
 
 
 _OWN_LIMITS: Final = frozenset({1038, 1197, TOOK_TOO_LONG})
@@ -254,6 +257,18 @@ def classify_application(errno: int | None, *, oceanbase: bool = True) -> Kind:
     known = errno is None or errno in _WORKING
     kind = classify(Stage.WORKING, errno, oceanbase=oceanbase) if known else Kind.DATA
     return kind if kind.passes and errno not in _OWN_LIMITS else Kind.DATA
+
+
+def means_outage(errno: int | None) -> bool:
+    """Return whether MySQL takes nobody's writes now, for a caller that cannot tell the stage of its error.
+
+    A conflict with another transaction is no outage, and neither is an unknown number, which a trigger can raise.
+    """
+    if errno == _CLIENT_PACKET_TOO_LARGE or errno in _OWN_LIMITS or errno in _OCEANBASE:
+        return False
+    if errno is None or errno in _CLIENT_ERRORS:
+        return True
+    return _WORKING.get(errno, _OPENING.get(errno)) in {Kind.RECONNECT, Kind.BACK_OFF}
 
 
 def keeps_connection(errno: int | None, *, oceanbase: bool = True) -> bool:

@@ -11,7 +11,7 @@ from msgspec import Raw
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
-from receiver.celery import large, writing
+from receiver.celery import large, outages, writing
 from receiver.celery.messages import STORED, announcement, message_in
 from receiver.django.installed import is_configured
 from receiver.outbox import alone
@@ -28,10 +28,11 @@ def running(run: Handler) -> Handler:
 
     def run_large(payload: Raw, context: TaskContext) -> object:
         reference = message_in(bytes(payload))
-        text = _read(reference[STORED])
+        text = _read(reference[STORED], context)
         if text is None:
             # Other failures are announced from the task's row in the outbox, but a restore loses that row too.
-            writing.write(announcement(reference, state="FAILED", code=large.MISSING))
+            with outages.in_task(context):
+                writing.write(announcement(reference, state="FAILED", code=large.MISSING))
             raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
         return run(Raw(text), context)
 
@@ -43,7 +44,7 @@ def announcing(announce: Handler) -> Handler:
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
         reference = message_in(bytes(payload))
-        text = _read(reference[STORED])
+        text = _read(reference[STORED], context)
         message = large.without_arguments(reference) if text is None else message_in(text)
         message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
         return announce(Raw(json.dumps(message).encode()), context)
@@ -51,16 +52,14 @@ def announcing(announce: Handler) -> Handler:
     return announce_large
 
 
-def _read(stored: Mapping[str, Any]) -> bytes | None:
+def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
     """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
-    values = {"sha256": stored["sha256"]}
+    fetch = alone.fetch
+    if is_configured():
+        from receiver.django.sending import fetch_alone as fetch
     try:
-        if is_configured():
-            from receiver.django.sending import fetch_alone
-
-            rows = fetch_alone(_PARTS, values, OperationalError)
-        else:
-            rows = alone.fetch(_PARTS, values, OperationalError)
+        with outages.in_task(context):
+            rows = outages.call(fetch, _PARTS, {"sha256": stored["sha256"]}, OperationalError)
     except OperationalError as error:
         _log.warning("large message not read", key=stored["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run

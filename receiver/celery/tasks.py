@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,14 +19,13 @@ from orbit.runtime.settings import SettingsError
 from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
-from orbit.sdk.runner.processes.limits import time_limits_paused
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import NotFound
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import bodies, failures, outages, revoking, writing
+from receiver.celery import bodies, django_results, failures, outages, revoking, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
 from receiver.celery.gate import CeleryGate
 from receiver.celery.messages import (
@@ -141,13 +140,11 @@ class Tasks:
         task = self._task_of(message)
         # With a rate limit, an earlier attempt may only have come before its turn.
         redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
-        run = Run(task, message, redelivered=redelivered)
-        run.receive()
-        if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
-            return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
-        outages.let_results_wait(task.backend)
-        # A time limit that ended in such a wait would fail a task whose work is done.
-        with outages.waiting(outages.Waiter(context.cancelled.wait, time_limits_paused)):
+        with _waiting_for_mysql(task.backend, context):
+            run = Run(task, message, redelivered=redelivered)
+            run.receive()
+            if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
+                return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
             value = run.execute(context)
         if task.name in self._keeps_value:
             return value
@@ -174,10 +171,13 @@ class Tasks:
     def _announce(self, payload: Raw, context: TaskContext) -> None:
         message = json.loads(bytes(payload))
         ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
-        Run(self._task_of(message), message).announce(message["end"])
+        task = self._task_of(message)
+        with _waiting_for_mysql(task.backend, context):
+            Run(task, message).announce(message["end"])
 
-    def _announce_revocation(self, notice: dict[str, list[str]]) -> None:
-        revoking.tell_backend(self._celery, notice)
+    def _announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
+        with _waiting_for_mysql(self._celery.backend, context):
+            revoking.tell_backend(self._celery, notice)
 
     async def _failed(self, tx: Transaction, event: Event) -> None:
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
@@ -201,6 +201,11 @@ class Tasks:
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
+
+
+def _waiting_for_mysql(backend: Any, context: TaskContext) -> AbstractContextManager[None]:
+    django_results.let_wait(backend)
+    return outages.in_task(context)
 
 
 tasks_of: Final = cache(Tasks)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery import large, outages
+from receiver.celery import in_tests, large, outages
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -69,13 +69,12 @@ def holding_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submissi
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
     headers = message["headers"]
-    if (
-        is_transactional(celery, headers["task"], message["properties"].get("transactional"))
-        or _held_with(headers) is not None
-    ):
-        send(headers, submission(celery, message))
-    else:
-        _commit_at_once(celery, message)
+    joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
+    with in_tests.advising(celery):
+        if joins or _held_with(headers) is not None:
+            send(headers, submission(celery, message))
+        else:
+            _commit_at_once(celery, message)
 
 
 def send(headers: Mapping[str, Any], task: Submission) -> None:
@@ -110,12 +109,12 @@ def _commit_at_once(celery: Any, message: Message) -> None:
         from receiver.django.sending import send_alone
 
         row, parts = _rows(task, row_in_project)
-        outages.send(Context().run, send_alone, row, OperationalError, parts)
+        outages.call(Context().run, send_alone, row, OperationalError, parts)
     else:
         from receiver.outbox.alone import commit
 
         row, parts = _rows(task, row_of)
-        outages.send(Context().run, commit, row, OperationalError, parts)
+        outages.call(Context().run, commit, row, OperationalError, parts)
 
 
 def _rows(task: Submission, make_row: Callable[..., dict[str, Any]]) -> tuple[dict[str, Any], list[Write]]:
@@ -141,7 +140,7 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
         from receiver.django.outbox import row_in_project
 
         row, parts = _rows(task, row_in_project)
-        outages.send(sending.send, row, OperationalError, [*before, *parts])
+        outages.call(sending.send, row, OperationalError, [*before, *parts])
     elif call is not None:
         for statement in statements(task, before):
             call.sync_transaction.execute(statement)
@@ -149,7 +148,7 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
         from receiver.outbox.alone import commit
 
         row, parts = _rows(task, row_of)
-        outages.send(commit, row, OperationalError, [*before, *parts])
+        outages.call(commit, row, OperationalError, [*before, *parts])
 
 
 def statements(task: Submission, before: Sequence[Write] = ()) -> Iterator[Executable]:
@@ -162,10 +161,10 @@ def statements(task: Submission, before: Sequence[Write] = ()) -> Iterator[Execu
 
 
 def _write_in_session(session: Any, task: Submission, before: Sequence[Write]) -> None:
-    from receiver.celery import uncommitted
+    from receiver.celery import sessions, uncommitted
 
-    for statement in statements(task, before):
-        result = session.execute(statement)
+    row, parts = _rows(task, row_of)
+    result = sessions.write(session, row, [*before, *parts])
     # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
     # not name its connection.
     if CURRENT.get() is None and hasattr(result, "connection"):

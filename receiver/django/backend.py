@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,6 +28,7 @@ from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
 from receiver.django.task_results import HANDLER, Ended, Enqueued, error_of, finished, ready, started, task_at
 from receiver.handler.origin import NotDerivable
+from receiver.outbox import outages
 from receiver.outbox.keys import key_for
 from receiver.outbox.request import row_of
 
@@ -136,7 +138,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
         except outbox.NoTransaction as refused:
             # Unlike `submit`, `enqueue` needs no transaction.
-            sending.commit(refused.row)
+            outages.repeat(partial(sending.commit, refused.row))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -199,7 +201,8 @@ def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
-        ended.return_value = api.normalize_json(result.task.call(*first, *result.args, **result.kwargs))
+        with outages.waiting(outages.Waiter(context.cancelled.wait)):
+            ended.return_value = api.normalize_json(result.task.call(*first, *result.args, **result.kwargs))
         ended.finished_at = timezone.now()
         _require_storable(ended)
     except KeyboardInterrupt:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DatabaseError, connections
+from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
 from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.inbox.outbox_errors import outbox_advice
+from receiver.outbox import tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.insert import insert_for
 from receiver.outbox.progress import parameters
@@ -23,6 +24,12 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 __all__ = ["submit"]
+
+_HANDLER: Final = "%(handler)s"
+_CHECKED_HANDLER: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER}, NULL)"
+"""See `tenants.is_refused`. Some servers write the names of databases in lower case."""
+# Django's checks import urls.py before any migration, and that module may be the sender.
+_MIGRATE: Final = "`python manage.py migrate receiver --skip-checks`"
 
 
 class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
@@ -60,7 +67,11 @@ def row_in_project(handler: str, payload: object, key: str, options: Options) ->
 
 def in_transaction() -> bool:
     """Return whether a statement on Django's connection would wait for a COMMIT. This opens no connection."""
-    connection = connections[alias()]
+    return has_transaction(connections[alias()])
+
+
+def has_transaction(connection: Any) -> bool:
+    """Like `in_transaction`, for any connection of Django."""
     autocommit = connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit
     return bool(connection.in_atomic_block or not autocommit)
 
@@ -81,7 +92,17 @@ def write(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
 
 def insert(row: dict[str, Any], connection: Any, before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row on a connection of Django, with or without a transaction."""
-    execute([*before, (insert_for(row), row)], connection)
+    database, sql = _database_of(connection), insert_for(row)
+    if _is_shared() is not None or not database:
+        execute([*before, (sql, row)], connection)
+    else:
+        try:
+            execute([*before, (sql.replace(_HANDLER, _CHECKED_HANDLER), row | {"database": database})], connection)
+        except IntegrityError as error:
+            if not tenants.is_refused(error):
+                raise
+            execute([(sql, row)], connection)
+            tenants.warn_once(_current_database(connection), database)
     note_write()
 
 
@@ -91,11 +112,36 @@ def execute(writes: Sequence[Write], connection: Any) -> None:
     try:
         with connection.cursor() as cursor:
             for sql, values in writes:
-                cursor.execute(sql, values)
+                cursor.execute(_for_outbox(sql, connection), values)
     except DatabaseError as error:
-        if advice := outbox_advice(error):
+        if advice := outbox_advice(error, migrate=_MIGRATE):
             error.args = (error.args[0], f"{advice} ({error.args[1]})")
         raise
+
+
+def _for_outbox(sql: str, connection: Any) -> str:
+    """Return a statement that uses the right database, also after the application has changed to a tenant's."""
+    if not _is_shared():
+        return sql
+    if not (database := _database_of(connection)):
+        raise ImproperlyConfigured(f"{tenants.VARIABLE} needs a NAME in DATABASES[{alias()!r}]")
+    return tenants.qualified(sql, database.replace("%", "%%"))
+
+
+def _is_shared() -> bool | None:
+    return tenants.is_shared(getattr(settings, tenants.VARIABLE, None))
+
+
+def _database_of(connection: Any) -> str:
+    """Return the database in a connection's settings. It is empty if only an option file names it."""
+    options = connection.settings_dict["OPTIONS"]
+    return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")
+
+
+def _current_database(connection: Any) -> str:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT DATABASE()")
+        return str(cursor.fetchone()[0])
 
 
 def _require_mysql(connection: Any) -> None:
@@ -105,6 +151,7 @@ def _require_mysql(connection: Any) -> None:
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
     """Execute the query of `receiver.outbox.progress`."""
-    with connections[alias()].cursor() as cursor:
-        cursor.execute(query, parameters(receiver_name(), handler, key))
+    connection = connections[alias()]
+    with connection.cursor() as cursor:
+        cursor.execute(_for_outbox(query, connection), parameters(receiver_name(), handler, key))
         return list(cursor.fetchall())

@@ -19,7 +19,7 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import alias
 from receiver.inbox.outbox_errors import outbox_advice
-from receiver.outbox.idle import fetch_on, insert_alone, transaction_on
+from receiver.outbox.idle import ANSWER_S, LOCK_S, fetch_on, insert_alone, transaction_on
 from receiver.outbox.insert import Write
 
 _BUSY_S: Final = 10
@@ -115,7 +115,24 @@ def _connect() -> Any:
     connection = connections.create_connection(alias())
     connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
     connection.inc_thread_sharing()  # one thread after the other borrows it
+    if _is_plain(connection):
+        _set_deadlines(connection)
     return connection
+
+
+def _is_plain(connection: Any) -> bool:
+    """Whether Django itself calls the driver. A backend with a pool would pass our deadlines on to the application."""
+    return bool(connection.get_new_connection.__module__ == "django.db.backends.mysql.base")
+
+
+def _set_deadlines(connection: Any) -> None:
+    """Open the connection with our deadlines, or with the application's if those are shorter."""
+    options = connection.settings_dict["OPTIONS"]
+    ours = {"connect_timeout": LOCK_S, "read_timeout": ANSWER_S, "write_timeout": ANSWER_S}
+    deadlines = {name: min(seconds, options.get(name) or seconds) for name, seconds in ours.items()}
+    connection.settings_dict["OPTIONS"] = options | deadlines
+    with connection.cursor() as cursor:
+        cursor.execute("SET SESSION innodb_lock_wait_timeout = %s, lock_wait_timeout = %s", [LOCK_S, LOCK_S])
 
 
 @contextmanager

@@ -7,6 +7,8 @@ request, keys         the row of a task, and its key if it is submitted without 
 insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
 order                 the place of a new row in the relay's line, and how late a waiting row is
 alone, idle           commits a task by itself, and keeps the connections for that
+outages               when a running task waits for MySQL to take what it sends
+tenants               which outbox gets a task after its connection has changed to another database
 progress              the query with which the application reads a task's state and result
 relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import pymysql
 
@@ -16,10 +16,8 @@ from orbit.runtime.settings import Environment
 from receiver.inbox.names import DSN_VARIABLE
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.outbox.activity import note_write
-from receiver.outbox.idle import fetch_on, insert_alone, transaction_on
+from receiver.outbox.idle import ANSWER_S, LOCK_S, fetch_on, insert_alone, transaction_on
 from receiver.outbox.insert import Write, insert_for
-
-_WAIT_S: Final = 10
 
 
 def commit(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
@@ -50,4 +48,4 @@ def _insert(row: dict[str, Any], before: Sequence[Write], connection: Any) -> No
 
 def _connect(text: str) -> Any:
     dsn = DSN.parse(text, source=DSN_VARIABLE)
-    return connect(dsn, autocommit=True, row_lock_s=_WAIT_S, metadata_lock_s=_WAIT_S, answer_s=2 * _WAIT_S)
+    return connect(dsn, autocommit=True, row_lock_s=LOCK_S, metadata_lock_s=LOCK_S, answer_s=ANSWER_S)

@@ -13,6 +13,10 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
+LOCK_S: Final = 10
+ANSWER_S: Final = 2 * LOCK_S
+"""The deadline for each answer. MySQL ends a wait for a lock sooner, so that this does not look like an outage."""
+
 _IDLE_MOST: Final = 8
 _idle: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
 """Connections by process and database. A fork keeps its parent's unused, because closing them would end them."""

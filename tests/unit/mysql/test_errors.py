@@ -19,6 +19,7 @@ from orbit.mysql.errors import (
     classify,
     classify_application,
     keeps_connection,
+    means_outage,
     unconfirmed_behind,
 )
 
@@ -232,3 +233,13 @@ async def test_an_unconfirmed_commit_is_found_behind_what_had_to_pass_on() -> No
     assert unconfirmed_behind(caught.value) is unconfirmed
     assert unconfirmed_behind(unconfirmed) is unconfirmed
     assert unconfirmed_behind(NotCommitted(None, _RETRY, Stage.WORKING)) is None
+
+
+@pytest.mark.parametrize("errno", [None, 1021, 1040, 1053, 1114, 1129, 1203, 1226, 1290, 2002, 2003, 2006, 2013, 4031])
+def test_a_server_that_takes_no_writes_is_in_an_outage(errno: int | None) -> None:
+    assert means_outage(errno)
+
+
+@pytest.mark.parametrize("errno", [1045, 1049, 1062, 1142, 1146, 1153, 1197, 1205, 1213, 1406, 1644, 2020, 3024, 4012])
+def test_the_fault_of_a_statement_or_a_setting_is_no_outage(errno: int) -> None:
+    assert not means_outage(errno)

@@ -61,30 +61,39 @@ class OwnLimits:
             self._clear()
 
     @contextmanager
-    def paused(self) -> Iterator[None]:
+    def paused(self, most_s: float) -> Iterator[None]:
         """See `time_limits_paused`."""
-        if self.interrupt_is_due():  # the handler is cleaning up, and must still be killed in time
+        began = lease_clock.now()
+        # A limit that is over stays so, or a handler that pauses all the time would never get its signal.
+        if self.interrupt_is_due() or self._times.soft[self._slot] <= began:
             yield
             return
-        left = self._clear()
+        self._postpone(most_s)
         try:
             yield
         finally:
-            self._begin(*left)
+            self._postpone(-max(0.0, began + most_s - lease_clock.now()))
 
     def _begin(self, soft_s: float, hard_s: float) -> None:
         now = lease_clock.now()
         self._times.set_own(self._slot, now + soft_s, now + hard_s)
-        if min(soft_s, hard_s) < lease_clock.LOOK_S:
-            os.kill(os.getppid(), signal.SIGCHLD)  # wakes the server
+        self._wake_server_if_near()
 
-    def _clear(self) -> tuple[float, float]:
-        """Remove both limits, and return the seconds that were left of them."""
-        soft_at, hard_at = self._times.soft[self._slot], self._times.hard[self._slot]
+    def _postpone(self, seconds: float) -> None:
+        for limits in (self._times.soft, self._times.hard):
+            if limits[self._slot] < math.inf:  # otherwise, writing could undo the worker's end of the soft time
+                limits[self._slot] += seconds
+        self._wake_server_if_near()
+
+    def _wake_server_if_near(self) -> None:
+        soonest = min(self._times.soft[self._slot], self._times.hard[self._slot])
+        if soonest < lease_clock.now() + lease_clock.LOOK_S:
+            os.kill(os.getppid(), signal.SIGCHLD)
+
+    def _clear(self) -> None:
+        hard_at = self._times.hard[self._slot]
         self._times.set_own(self._slot)
-        now = lease_clock.now()
-        self.spent = self.spent or hard_at <= now
-        return soft_at - now, hard_at - now
+        self.spent = self.spent or hard_at <= lease_clock.now()
 
 
 def time_limits(
@@ -99,8 +108,8 @@ def time_limits(
     return OwnLimits.current.within(soft_s or math.inf, hard_s or math.inf, soft_error)
 
 
-def time_limits_paused() -> AbstractContextManager[None]:
-    """Do not count a block of the handler's own thread for its `time_limits`. The lease still limits it."""
+def time_limits_paused(most_s: float) -> AbstractContextManager[None]:
+    """Do not count the first `most_s` of a block in the handler's own thread for its `time_limits`."""
     if OwnLimits.current is None or threading.current_thread() is not threading.main_thread():
         return nullcontext()
-    return OwnLimits.current.paused()
+    return OwnLimits.current.paused(most_s)

@@ -1,4 +1,4 @@
-"""When a sender stops waiting for MySQL. tests/integration/docs/test_production.py has a whole outage."""
+"""When a sender stops waiting for MySQL. tests/faults/database/test_celery_waits.py has whole outages."""
 
 import socket
 from dataclasses import replace
@@ -6,8 +6,11 @@ from dataclasses import replace
 import pytest
 from kombu.exceptions import OperationalError
 
+from orbit.mysql.connection.blocking import connect
+from orbit.sandbox.mysql.server import admin_cursor
 from receiver.celery import outages
 from receiver.outbox.alone import commit
+from receiver.outbox.outages import Waiter, waiting
 
 
 def pauses_until_the_error(monkeypatch, dsn):
@@ -19,10 +22,10 @@ def pauses_until_the_error(monkeypatch, dsn):
         return len(pauses) == 3
 
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", dsn.render())
-    with outages.waiting(outages.Waiter(pause)), pytest.raises(OperationalError):
-        outages.send(commit, {}, OperationalError)
+    with waiting(Waiter(pause)), pytest.raises(OperationalError):
+        outages.call(commit, {}, OperationalError)
     with pytest.raises(OperationalError):  # outside of a task, there is no further pause
-        outages.send(commit, {}, OperationalError)
+        outages.call(commit, {}, OperationalError)
     return len(pauses)
 
 
@@ -35,3 +38,13 @@ def test_a_task_waits_until_it_must_stop(mysql, monkeypatch):
 
 def test_a_wrong_setting_is_no_outage(mysql, monkeypatch):
     assert pauses_until_the_error(monkeypatch, replace(mysql.admin, database="absent")) == 0
+
+
+def test_an_account_without_a_free_connection_is_an_outage(mysql, monkeypatch):
+    database = mysql.create_database("full")
+    dsn = mysql.create_account(database, ["INSERT"])
+    with admin_cursor(mysql.admin) as cursor:
+        cursor.execute("ALTER USER %s WITH MAX_USER_CONNECTIONS 1", [dsn.user])
+    with connect(dsn, autocommit=True, row_lock_s=1, metadata_lock_s=1):
+        assert pauses_until_the_error(monkeypatch, dsn) == 3
+    mysql.drop_database(database)

@@ -48,7 +48,7 @@ def pausing(limits):
     stage = "in the pause"
     try:
         with time_limits(*limits, TimeoutError):
-            with time_limits_paused():
+            with time_limits_paused(600):
                 time.sleep(1)
                 stage = "after the pause"
             time.sleep(600)
@@ -64,6 +64,27 @@ async def test_a_limit_stands_still_in_a_pause_and_holds_again_after_it():
         await ended(platform)
     ends = [platform.tasks[one].result for one in tasks]
     assert ends == ["TimeoutError after the pause", "TimeLimitReached after the pause"]
+
+
+def never_done(given):
+    limits, (most_s, each_s) = given
+    try:
+        with time_limits(*limits, TimeoutError):
+            while True:
+                with time_limits_paused(most_s):
+                    time.sleep(each_s)
+    except (TimeoutError, TimeLimitReached) as error:
+        return type(error).__name__
+
+
+async def test_a_limit_ends_a_pause_that_is_too_long_and_a_loop_of_pauses():
+    runner = quick(processes=True, concurrency=4)
+    runner.handler("never_done")(never_done)
+    async with at_work(runner) as platform:
+        cases = [[limits, pause] for pause in ([0.1, 600], [600, 0]) for limits in ([0.05, None], [None, 0.05])]
+        tasks = [platform.submit("never_done", one) for one in cases]
+        await ended(platform)
+    assert [platform.tasks[one].result for one in tasks] == ["TimeoutError", "TimeLimitReached"] * 2
 
 
 @pytest.mark.long

@@ -1,0 +1,128 @@
+"""Let django-celery-results wait for MySQL in a running task. `result_backend_always_retry` does not cover that.
+
+The backend has no hook for this, so its methods are wrapped, in the instance that the task uses.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from kombu.exceptions import EncodeError
+
+from receiver.outbox.outages import is_outage, repeat
+
+_SMALL: Final = 64 * 1024
+"""A statement whose texts have fewer characters than this is not worth measuring."""
+
+
+class _Call:
+    """One call of a method that is safe to repeat."""
+
+    def __init__(self, function: Callable[[], object], connection: Any) -> None:
+        self._function, self._connection = function, connection
+        self._is_repeated = False
+
+    def run(self) -> object:
+        with self._connection.execute_wrapper(self._execute):
+            return self._function()
+
+    def prepare_repetition(self, error: Exception) -> bool:
+        """Return whether to wait. Django never replaces a broken connection by itself, so this closes it."""
+        from django.db import Error
+
+        if not (isinstance(error, Error) and is_outage(error)):
+            return False
+        with suppress(Error):
+            self._connection.close()
+        self._is_repeated = True
+        return True
+
+    def _execute(self, execute: Callable[..., object], sql: str, values: Any, many: bool, context: Any) -> object:
+        if not many:
+            _check_size(sql, values or (), context)
+        return execute(sql, values, many, context)
+
+
+class _BeginChord(_Call):
+    """It inserts the chord's counter."""
+
+    def run(self) -> object:
+        from django.db import IntegrityError
+
+        try:
+            return super().run()
+        except IntegrityError:
+            if self._is_repeated:  # only the answer to an earlier try was lost
+                return None
+            raise
+
+
+class _CountMember(_Call):
+    """It lowers the chord's counter, so a repetition after a lost answer to its COMMIT could count a member twice."""
+
+    _may_have_committed = False
+
+    def prepare_repetition(self, error: Exception) -> bool:
+        return super().prepare_repetition(error) and not self._may_have_committed
+
+    def _execute(self, execute: Callable[..., object], *statement: Any) -> object:
+        if not self._connection.in_atomic_block:
+            return super()._execute(execute, *statement)
+        self._may_have_committed = False
+        result = super()._execute(execute, *statement)
+        self._may_have_committed = True  # the COMMIT follows, unless another statement does
+        return result
+
+
+# The last member of a chord reads the others' results. It would take an error of that for a failed member.
+_METHODS: Final[Mapping[str, type[_Call]]] = {
+    **dict.fromkeys(("store_result", "forget", "save_group", "delete_group", "cleanup"), _Call),
+    **dict.fromkeys(("get_task_meta", "get_group_meta"), _Call),
+    "apply_chord": _BeginChord,
+    "on_chord_part_return": _CountMember,
+}
+
+
+def let_wait(backend: Any) -> None:
+    """Wrap the methods of a backend, if it is that of django-celery-results. Safe to repeat."""
+    module = sys.modules.get("django_celery_results.backends.database")
+    if module is not None and isinstance(backend, module.DatabaseBackend) and "store_result" not in vars(backend):
+        for name in _METHODS:
+            setattr(backend, name, partial(_call, backend, name))
+
+
+def _call(backend: Any, name: str, /, *args: object, **kwargs: object) -> object:
+    from django.db import connections, router
+
+    from receiver.django.outbox import has_transaction
+
+    function = partial(getattr(type(backend), name), backend, *args, **kwargs)
+    connection = connections[router.db_for_write(backend.TaskModel)]
+    if connection.vendor != "mysql" or has_transaction(connection):
+        return function()
+    call = _METHODS[name](function, connection)
+    return repeat(call.run, call.prepare_repetition)
+
+
+def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) -> None:
+    """Raise EncodeError for a statement that MySQL would answer by closing the connection, which looks like an outage.
+
+    With this exception, Celery fails the task as for any other value that its backend cannot store.
+    """
+    if sum(len(one) for one in values if isinstance(one, str | bytes)) < _SMALL:
+        return
+    connection = context["connection"]
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT @@max_allowed_packet")
+        (most,) = cursor.fetchone()
+    texts = [sql, *map(connection.connection.literal, values)]
+    size = sum(len(one.encode(errors="surrogateescape") if isinstance(one, str) else one) for one in texts)
+    if size >= most:
+        raise EncodeError(
+            f"storing the result takes {size} bytes, but MySQL's max_allowed_packet is {most}; raise that setting, or"
+            " store the data elsewhere and return its key"
+        )

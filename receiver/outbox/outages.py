@@ -1,0 +1,69 @@
+"""The rule by which a running task, or a scheduler, waits for MySQL instead of failing.
+
+A write waits if its error says that the server takes no writes now, and if it is safe to repeat. Any other error is the
+write's own, and is raised. So is every error of a sender that somebody waits for, such as a view.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from logging import getLogger
+from typing import Final, NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+
+class Waiter(NamedTuple):
+    """How a sender waits."""
+
+    sleep: Callable[[float], bool]
+    """Sleeps for at most so many seconds, and returns whether to give up."""
+    around_try: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Is also entered for the first try, because a silent server gives no error for a long time."""
+
+
+_AGAIN_S: Final = 0.5
+_WAITER: Final[ContextVar[Waiter | None]] = ContextVar("receiver_waiter", default=None)
+
+_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
+
+
+@contextmanager
+def waiting(waiter: Waiter) -> Iterator[None]:
+    """Let each `repeat` in this block wait for the end of an outage."""
+    token = _WAITER.set(waiter)
+    try:
+        yield
+    finally:
+        _WAITER.reset(token)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Whether an exception of a driver, or of Django, says that the server takes no writes now."""
+    from orbit.mysql.errors import means_outage  # a sender only needs it after an error
+
+    match error.args:
+        case (int(errno), *_):  # it is 0 for a connection that the driver has already given up
+            return means_outage(errno or None)
+    return False
+
+
+def repeat(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
+    """Call a function again after each error that `can_repeat` accepts. Outside of `waiting`, call it once."""
+    if (waiter := _WAITER.get()) is None:
+        return call()
+    has_warned = False
+    while True:
+        with waiter.around_try():
+            try:
+                return call()
+            except Exception as error:
+                if not can_repeat(error):
+                    raise
+                if not has_warned:
+                    _log.warning("waiting for MySQL, to send a task or to store a result")
+                    has_warned = True
+                if waiter.sleep(_AGAIN_S):
+                    raise

@@ -1,0 +1,61 @@
+"""Which outbox gets a task whose connection has changed to another database, as with `USE tenant`.
+
+A table without a database is that of the connection's current one, whose outbox may have no worker. Whether it has one
+cannot be known here, so the application says it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from functools import lru_cache
+from logging import getLogger
+from typing import Final
+
+from orbit.runtime.settings import Environment, SettingsError
+
+VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
+
+_TABLE: Final = re.compile(r"\b(INTO|FROM|JOIN) (?=receiver_)")
+_WARNING: Final = (
+    "A task was written into the outbox of the database %r, but the configured database is %r, whose workers will never"
+    f" run it. Set {VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a worker of its own."
+)
+
+_standard_log: Final = getLogger("receiver.outbox")  # a web process has the application's logging, not ours
+
+
+def is_shared(setting: object = None) -> bool | None:
+    """Whether all databases share the outbox of the configured one, or None if nobody has said. Raises SettingsError.
+
+    The environment variable overrides the `setting` of Django.
+    """
+    given = Environment(os.environ).optional(VARIABLE) or setting
+    if given is None:
+        return None
+    if given not in (False, True, "0", "1"):
+        raise SettingsError(VARIABLE, "must be 0 or 1")
+    return given in (True, "1")
+
+
+def qualified(sql: str, database: str) -> str:
+    """Return one of our own statements with a database before each of its tables."""
+    quoted = database.replace("`", "``")
+    return _TABLE.sub(lambda found: f"{found[1]} `{quoted}`.", sql)
+
+
+def is_refused(error: BaseException) -> bool:
+    """Whether MySQL has refused a task's INSERT because it checks the connection's database.
+
+    Such an INSERT has NULL for its handler in any other database. So the usual case needs no second statement.
+    """
+    match error.args:
+        case (1048, str(message)):
+            return "'handler'" in message
+    return False
+
+
+@lru_cache(1024)
+def warn_once(current: str, configured: str) -> None:
+    """Say that a task has gone to the outbox of `current`."""
+    _standard_log.warning(_WARNING, current, configured)

@@ -1,0 +1,49 @@
+"""The fixture `site`, and the class with which a test operates this site."""
+
+from collections import Counter
+
+import pytest
+
+from tests.support.receiver.process import ReceiverProcess
+
+PACKAGE = "tests.support.django_celery"
+
+
+class Site:
+    def __init__(self, dsn, folder):
+        self.dsn, self.settings, self._calls = dsn, {}, folder / "calls"
+        self._calls.touch()
+
+    def process(self, *command, module="django"):
+        variables = {
+            "DJANGO_SETTINGS_MODULE": f"{PACKAGE}.settings",
+            "SITE_DATABASE": self.dsn.render(),
+            "SITE_CALLS": str(self._calls),
+            "SITE_SETTINGS": repr(self.settings),
+        }
+        return ReceiverProcess(*command, variables=variables, module=module)
+
+    async def manage(self, *command, code=0, module="django"):
+        """Run a command, and return all that it has printed."""
+        async with self.process(*command, module=module) as process:
+            ended, out = await process.ended(within_s=120)
+        said = "\n".join([out, *process.noise])
+        assert ended == code, said
+        return said
+
+    async def run(self, source, code=0):
+        return await self.manage("shell", "-c", f"from {PACKAGE}.tasks import *\n{source}", code=code)
+
+    def calls(self):
+        return Counter(word for word in self._calls.read_text().split() if word != "go")
+
+    def let_go(self):
+        with self._calls.open("a") as calls:
+            calls.write("go ")
+
+
+@pytest.fixture
+def site(mysql, tmp_path):
+    database = mysql.create_database("site")
+    yield Site(mysql.create_account(database, ["ALL PRIVILEGES"], for_tests=True), tmp_path)
+    mysql.drop_database(database)
