@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
+from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
 from receiver.django.under_test import create_test_tables, empty_test_outbox
@@ -29,7 +30,21 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         AT_BEGIN.add(_lend)
         BEFORE_TASK.add(_refuse_statements_in_atomic)
         pre_migrate.connect(create_test_tables, sender=self)
+        pre_migrate.connect(_create_tables_first, sender=self)
         post_migrate.connect(empty_test_outbox, sender=self)  # Django sends this signal after a flush too
+
+
+def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any, bool]] = (), **_: object) -> None:
+    """Do the work of this app's planned migrations before any other, because a data migration may send a task.
+
+    Django orders independent apps by their names. When its turn comes, each of these migrations finds nothing to do.
+    """
+    from django.db.migrations.state import ProjectState  # a web process needs no migrations
+
+    for migration, backwards in plan or ():
+        if migration.app_label == sender.label and not backwards:
+            with connections[using].schema_editor(atomic=False) as editor:
+                migration.apply(ProjectState(), editor)
 
 
 def _lend(call: CallScope, waiting: Sequence[CallScope]) -> Awaitable[None]:
