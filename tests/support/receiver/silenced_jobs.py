@@ -1,0 +1,35 @@
+"""An App whose bodies show when they have committed, and which worker holds a row."""
+
+import os
+import time
+from pathlib import Path
+
+from receiver import App
+
+FOLDER_VARIABLE = "GATES"
+SCHEMA = (
+    "CREATE TABLE stock (id INT PRIMARY KEY, count INT NOT NULL)",
+    "INSERT INTO stock VALUES (1, 0)",
+    "CREATE TABLE waits (number INT PRIMARY KEY, seconds DOUBLE NOT NULL)",
+)
+COUNT = "UPDATE stock SET count = count + 1 WHERE id = 1"
+
+app = App()
+
+
+@app.task("timed", exactly_once=True)
+def timed(tx, order: dict) -> None:
+    if order["counts"]:
+        tx.execute(COUNT)
+    waited = {"number": order["number"], "seconds": time.time() - order["sent_at"]}
+    tx.execute("INSERT INTO waits VALUES (:number, :seconds)", waited)
+
+
+@app.task("holding", exactly_once=True)
+def holding(tx) -> None:
+    """Lock the row, leave a file that is named after this process, and wait for the file `open`."""
+    folder = Path(os.environ[FOLDER_VARIABLE])
+    tx.execute(COUNT)
+    (folder / f"{os.getpid()}.pid").touch()
+    while not (folder / "open").exists():
+        time.sleep(0.05)
