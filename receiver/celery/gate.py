@@ -21,7 +21,7 @@ from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
 from receiver.celery import envelope, revoking
 from receiver.celery.messages import PAYLOAD_VERSION, message_in
-from receiver.celery.rates import Pace
+from receiver.celery.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
 from receiver.outbox.keys import is_derived
 from receiver.outbox.revocations import REVOKED
@@ -39,8 +39,6 @@ RATE_LIMITED: Final = "CELERY_RATE_LIMITED"
 
 POLL_S: Final = 0.5
 """How often a worker with running tasks looks for `terminate`."""
-ROUND_TRIP_S: Final = 1.0
-"""Orbit cannot bring a task back sooner than this, so one that is nearly on time waits in its slot."""
 
 _log: Final = get_logger(__name__)
 
@@ -97,8 +95,11 @@ class CeleryGate(AppGate):
         if (pace := self._pace_of(task)) is None:
             return None
         now = time.monotonic()
-        if not self._may_stay(task, pace, now):
-            delay_ms = min(math.ceil(1000 * pace.take_turn(now)), RETRY_AFTER_MS_MAX)
+        # By its third attempt, a task has had a turn, if only at another worker.
+        had_turn = pace.arrive(task.task_id, now) or task.attempt_number >= 3
+        if not self._may_stay(task, pace, now, had_turn=had_turn):
+            delay_s = pace.send_back(task.task_id, now, is_new=task.attempt_number == 1)
+            delay_ms = min(math.ceil(1000 * delay_s), RETRY_AFTER_MS_MAX)
             return Failed(RATE_LIMITED, retryable=True, details=None, retry_after_ms=delay_ms)
         if not (wait_s := pace.take_start(now)):
             return None
@@ -162,12 +163,12 @@ class CeleryGate(AppGate):
             self._paces[name] = Pace(1 / per_second)
         return self._paces[name]
 
-    def _may_stay(self, task: AssignedTask, pace: Pace, now: float) -> bool:
+    def _may_stay(self, task: AssignedTask, pace: Pace, now: float, *, had_turn: bool) -> bool:
         """Whether a task with a rate limit keeps its slot. Going back to Orbit uses one of its attempts."""
         if task.attempt_number >= task.max_attempts:
             return True
         wait_s = pace.wait_s(now)
-        if task.attempt_number == 1:
+        if not had_turn:
             return not wait_s and not pace.has_line(now)
         leaves_half_free = 2 * self._waiting_in_slots < self._app.concurrency
         return not wait_s or (wait_s <= ROUND_TRIP_S and leaves_half_free)
