@@ -1,6 +1,8 @@
 """Celery on the outbox: `broker_transport = "receiver.celery:Transport"`. What a task means is Celery's own business.
 
 transport      takes the messages that Celery publishes
+declared       its answer to the declaration of a queue
+counting       counts the tasks that wait in a queue
 writing        finds the transaction for a message
 transactional  the option with which a task commits at once
 outages        lets a running task and beat wait for MySQL
@@ -13,6 +15,7 @@ extension      what an App asks of Celery
 apps           finds Celery's app, and the App that runs its tasks
 tasks          gives that App a handler for each task, and functions for their results
 revoking       writes revocations
+first_sent     when the work of a message was sent, which decides whether a revocation is meant for it
 gate           drops revoked tasks, terminates running ones, and limits rates
 rates          the turns of tasks with a rate limit
 control        remote control, through a table

@@ -19,11 +19,10 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.outcome import Broke, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
-from receiver.celery import envelope, revoking
+from receiver.celery import envelope, first_sent, revoking
 from receiver.celery.messages import PAYLOAD_VERSION, message_in
 from receiver.celery.rates import ROUND_TRIP_S, Pace
 from receiver.outbox.activity import note_write
-from receiver.outbox.keys import is_derived
 from receiver.outbox.revocations import REVOKED
 from receiver.outbox.revoked import Lookup
 
@@ -80,13 +79,13 @@ class CeleryGate(AppGate):
         ]
 
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> Lookup | None:
-        """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. A step or a retry cannot."""
+        """As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. See `first_sent`."""
         if not _is_celerys(payload_version):
             return super().lookup_for(key, payload_version, payload)
-        if (headers := _headers_in(payload_version, payload)) is None:
+        if not isinstance(payload, dict) or (headers := _headers_in(payload_version, payload)) is None:
             return None
-        reach_s = math.inf if is_derived(key or "") else REVOKE_EXPIRES
-        return Lookup(key or "", revoking.targets_in(headers), reach_s)
+        first = first_sent.of(payload, key)
+        return Lookup(first.key or "", revoking.targets_in(headers), REVOKE_EXPIRES, first.at)
 
     async def admit(self, task: AssignedTask) -> Word | None:
         """Give an early task back to Orbit. Safe to cancel."""

@@ -15,6 +15,7 @@ from msgspec import Raw
 from orbit.protocol.celery_names import TASK_LABEL, name_of
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
+from receiver.celery import first_sent
 from receiver.celery.messages import ANNOUNCE, LARGE, LARGE_ANNOUNCE, STORED, Submission, message_in
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ def by_reference(task: Submission) -> Submission:
         "queue": message["queue"],
         STORED: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
+    reference |= {name: message[name] for name in (first_sent.KEY, first_sent.TIME) if name in message}
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}

@@ -117,7 +117,7 @@ def submission(celery: Any, message: Message) -> Submission:
     running = steps.RUNNING.get()
     if running and steps.is_successor(headers, running.request):
         message = message | {steps.LINEAGE: running.lineage}
-    step_key = running.key_of(_step_id(message), queue) if running else None
+    step_key = running.key_of(step_id_of(message), queue) if running else None
     key = step_key or key_for(name_of(headers["task"]))
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
@@ -138,7 +138,7 @@ def _check_size(message: Message) -> None:
         )
 
 
-def _step_id(message: Message) -> str:
+def step_id_of(message: Message) -> str:
     """Return the id by which a message is foretold. The task that waits for a chord goes by that of the callback."""
     headers = message["headers"]
     if headers["task"] == steps.UNLOCK and not headers.get("retries"):

@@ -20,7 +20,7 @@ from receiver.celery import writing
 from receiver.celery.messages import ANNOUNCE, PAYLOAD_VERSION, Submission
 from receiver.django.installed import django_settings, is_configured
 from receiver.outbox.request import QUEUE_VARIABLE, Options, queue_for
-from receiver.outbox.revocations import INSERT, Target, target, values_of
+from receiver.outbox.revocations import INSERT, Kind, Target, target, values_of
 
 METHODS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 
@@ -35,6 +35,7 @@ _NOTICE: Final[Options] = exactly_once.OPTIONS | {
     "timeout_s": None,
 }
 _TARGETS_IN_NOTICE: Final = 500
+_TERMINATING: Final[Mapping[Kind, Kind]] = {"id": "terminate id", "stamp": "terminate stamp"}
 
 
 def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
@@ -51,7 +52,8 @@ def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
         some = targets[start : start + _TARGETS_IN_NOTICE]
         payload = json.dumps({NOTICE_IDS: [one.text for one in some if one.kind == "id"]})
         notice = Submission(ANNOUNCE, Raw(payload.encode()), new_id(), _NOTICE)
-        writing.write(notice, before=[(INSERT, values_of(one, queue_id, signal_name)) for one in some])
+        rows = _with_terminations(some) if terminates else some
+        writing.write(notice, before=[(INSERT, values_of(one, queue_id, signal_name)) for one in rows])
 
 
 def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
@@ -59,7 +61,7 @@ def targets_in(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     stamps = headers.get("stamps")
     # The worker's parser can keep a number as its text.
     by_stamp = _stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
-    return target("id", str(headers.get("id"))), *by_stamp
+    return tuple(_with_terminations([target("id", str(headers.get("id"))), *by_stamp]))
 
 
 def tell_backend(celery: Any, notice: Mapping[str, list[str]]) -> None:
@@ -72,6 +74,10 @@ def tell_backend(celery: Any, notice: Mapping[str, list[str]]) -> None:
     control.revoke(SimpleNamespace(app=celery), ids)
     for one in ids:
         state.revoked.discard(one)  # only the table decides what runs
+
+
+def _with_terminations(targets: list[Target]) -> list[Target]:
+    return [*targets, *(Target(_TERMINATING[one.kind], one.text) for one in targets)]
 
 
 def _signal_name(given: str | int) -> str:

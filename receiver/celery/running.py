@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
@@ -22,12 +22,13 @@ from celery.utils.nodenames import default_nodename
 from celery.worker.state import revoked
 from kombu.exceptions import EncodeError
 
+from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import envelope, failures, large, quiet, steps, values
+from receiver.celery import envelope, failures, first_sent, large, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
 from receiver.celery.writing import holding_successors, write
 from receiver.inbox.attempts import Retrying
@@ -107,6 +108,7 @@ class Run:
         try:
             with (
                 following(),
+                self._passing_on(context.key),
                 holding_successors(self._context) as successors,
                 time_limits(soft_s, self._hard_s, SoftTimeLimitExceeded),
             ):
@@ -120,7 +122,7 @@ class Run:
             return value
         request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
         if info.state == states.REJECTED and self._requeue:
-            with following():
+            with following(), self._passing_on(context.key):
                 self._send_again()
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
         if info.state == states.FAILURE and value.internal:
@@ -128,6 +130,11 @@ class Run:
                 raise Withdrawn(RETRIED, failures.details_of(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
         raise self._end_after(info.state, info.retval)
+
+    def _passing_on(self, key: str | None = None) -> AbstractContextManager[None]:
+        """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
+        foretold = steps.foretell(self._context, self._request.args, new_id())
+        return first_sent.passing_on(self._message, key, self._context, foretold)
 
     def _end_after(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
         """Return what a task's exception means to Orbit. `state` is that of the tracer."""
@@ -144,7 +151,8 @@ class Run:
     def _send_again(self) -> None:
         """Send a rejected message as a new task, because the attempts of one task would come to an end."""
         count = self._message.get(_REQUEUES, 0) + 1
-        again = submission(self._task.app, self._message | {_REQUEUES: count})
+        sent = first_sent.members_for(self._message["headers"], self._request.id)
+        again = submission(self._task.app, self._message | {_REQUEUES: count, **sent})
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
         write(again._replace(options=again.options | {"not_before": None, "delay_s": pause_s}))
 
@@ -176,7 +184,8 @@ class Run:
             raise _Ended(value, None)
 
         began = time.monotonic()
-        with holding_successors(self._context):  # an exception drops them, and so the message of a retry
+        # An exception drops the successors, and so the message of a retry.
+        with self._passing_on(), holding_successors(self._context):
             try:
                 self._trace(body, eager=True)
             except _Ended as ended:
@@ -200,6 +209,10 @@ class Run:
 
     def announce(self, end: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
+        with self._passing_on():
+            self._announce(end)
+
+    def _announce(self, end: Mapping[str, Any]) -> None:
         task, request = self._task, self._request
         if end["state"] == "SUCCEEDED":
             self._succeed(values.value_in(end, task.app.conf))

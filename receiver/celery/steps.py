@@ -57,18 +57,23 @@ RUNNING: Final[ContextVar[Steps | None]] = ContextVar("receiver_celery_steps", d
 
 @contextmanager
 def following(request: Mapping[str, Any], args: object, *, lineage: str, task_id: str) -> Iterator[None]:
-    """Note the steps of a request while its task runs. Its links get ids here, if they have none."""
+    """Note the steps of a request while its task runs."""
+    token = RUNNING.set(Steps(request, lineage, task_id, foretell(request, args, lineage)))
+    try:
+        yield
+    finally:
+        RUNNING.reset(token)
+
+
+def foretell(request: Mapping[str, Any], args: object, lineage: str) -> frozenset[str]:
+    """Return the ids of the steps that can follow a request. Its links get ids here, if they have none."""
     for kind in _LINKS:
         for number, link in enumerate(request.get(kind) or ()):
             _give_ids(link, f"{lineage}/{kind}/{number}")
     foretelling = [request.get(kind) for kind in ("chain", "chord", *_LINKS)]
     if request["task"] == UNLOCK:
         foretelling.append(args)
-    token = RUNNING.set(Steps(request, lineage, task_id, frozenset(ids_in(foretelling))))
-    try:
-        yield
-    finally:
-        RUNNING.reset(token)
+    return frozenset(ids_in(foretelling))
 
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import warnings
-from dataclasses import dataclass
 from queue import Empty
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from uuid import uuid4
 
 from kombu.transport import virtual
+from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
-from receiver.celery import writing
+from receiver.celery import first_sent, writing
 from receiver.celery.apps import sender_of
 from receiver.celery.control.refused import NotOffered
-from receiver.celery.messages import Message
+from receiver.celery.declared import Declared
+from receiver.celery.messages import Message, step_id_of
 
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
@@ -27,30 +28,11 @@ _CONSUMING: Final = (
     " instead of through events, and use a result backend other than rpc://"
 )
 _BROADCAST: Final = "the outbox cannot send a task to all workers: use a remote control command of your own"
-_COUNTING: Final = (
-    "the outbox cannot count a queue: use the metric receiver_tasks_waiting of `receiver work --http`, or"
-    " `orbit task list --state waiting`"
+_CLIENT: Final = (
+    "the outbox has no client of Redis: for the length of a queue, use queue_declare(name).message_count, or the metric"
+    " receiver_tasks_waiting of `receiver work --http`"
 )
 _PURGING: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
-
-
-def _refuse_to_count(*_: object, **__: object) -> NoReturn:
-    """The tasks wait in Orbit, for which a sender has no credentials."""
-    raise NotOffered(as_typed(_COUNTING))
-
-
-@dataclass(frozen=True)
-class Declared:
-    """Stands for kombu's tuple `(queue, message_count, consumer_count)`. Only reading a count raises NotOffered."""
-
-    queue: str
-    message_count = property(_refuse_to_count)
-    consumer_count = property(_refuse_to_count)
-
-    def __getitem__(self, index: int) -> str:
-        if index != 0:
-            _refuse_to_count()
-        return self.queue
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
@@ -89,8 +71,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
+        sent = first_sent.members_for(message["headers"], step_id_of(message))
         for queue in sorted(queues):
-            writing.publish(celery, message | {"queue": queue})
+            writing.publish(celery, message | {"queue": queue, **sent})
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, so that a person can read the payload."""
@@ -98,13 +81,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
             return body, "utf-8"  # kombu 5.3 has no codec of this name
         return super().encode_body(body, "base64")
 
-    def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Declared:
-        """Accept any queue. A passive declaration is only made for its counts, so it raises NotOffered at once."""
-        if passive:
-            _refuse_to_count()
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Any:
+        """Accept any queue. A passive declaration is only made for its count, so it counts at once."""
         if queue and queue.endswith(_MAILBOX) and ".reply." not in queue:  # `celery worker` declares its mailbox
             raise NotOffered(as_typed(_CONSUMING))
-        return Declared(queue or f"amq.gen-{uuid4()}")
+        queue = queue or f"amq.gen-{uuid4()}"
+        return queue_declare_ok_t(queue, self._size(queue), 0) if passive else Declared(queue, self._size)
+
+    def _size(self, queue: str) -> int:
+        from receiver.celery import counting  # most senders never need it
+
+        return counting.count(queue)
 
     def basic_consume(self, queue: str, *arguments: object, **options: object) -> None:
         """Begin to collect the replies to a remote command. Any other queue raises NotOffered."""
@@ -134,8 +121,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
     def _purge(self, *_: object, **__: object) -> NoReturn:
         raise NotOffered(as_typed(_PURGING))
 
-    _size = _refuse_to_count
-    client = property(_refuse_to_count)  # applications take Redis's client for the length of a queue
+    @property
+    def client(self) -> NoReturn:
+        """Applications take Redis's client for the length of a queue."""
+        raise NotOffered(as_typed(_CLIENT))
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]

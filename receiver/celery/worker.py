@@ -7,6 +7,7 @@ import logging
 import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signals
@@ -21,7 +22,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import bootsteps, transactional
+from receiver.celery import bootsteps, counting, transactional
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control.listener import Listener
 from receiver.celery.control.node import Consumer, Node
@@ -144,7 +145,8 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         if not self.app.conf.worker_enable_remote_control:
             return nullcontext()
         app = self._app
-        node = Node(Consumer(self, app.queues or app.queue_names), tasks_of(app).gate.active)
+        count_waiting = partial(counting.count_in_worker, app, settings)
+        node = Node(Consumer(self, app.queues or app.queue_names), tasks_of(app).gate.active, count_waiting)
         # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
         listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
         return listener.listening()

@@ -15,7 +15,8 @@ from orbit.protocol.json.values import parse_key
 from orbit.sdk.errors import InvalidRequest
 from receiver.outbox.request import queue_for
 
-Kind: TypeAlias = Literal["key", "id", "stamp"]
+Kind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
+"""A termination also has a row of the last two kinds, so that a later revocation neither undoes nor renews it."""
 
 REVOKED: Final = "REVOKED"
 """The error code of a task that a revocation has kept from running, or has stopped."""

@@ -14,6 +14,7 @@ from receiver.outbox.revocations import Revocation, Target
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from datetime import datetime
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -36,11 +37,15 @@ _log: Final = get_logger(__name__)
 
 
 class Lookup(NamedTuple):
-    """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`."""
+    """A task's key in the outbox, all that can revoke it, and the `reach_s` of `Revocation.covers`.
+
+    `sent_by` is a time by which the task was sent, even if its row is gone or was written again.
+    """
 
     key: str
     targets: tuple[Target, ...]
     reach_s: float
+    sent_by: datetime | None = None
 
 
 class Revoked:
@@ -68,7 +73,7 @@ class Revoked:
             self._in_use = True
 
     async def find(self, lookup: Lookup) -> Revocation | None:
-        """Return the newest revocation of a task. Safe to cancel.
+        """Return the newest termination of a task, or else its newest revocation. Safe to cancel.
 
         While the database does not answer, this waits. But the tasks of an application that revokes nothing do not
         depend on its database, so they go on.
@@ -96,12 +101,13 @@ class Revoked:
         rows = await if_migrated(self._rows.fetch(FIND, kinds=kinds, targets=texts)) or []
         self._in_use = bool(rows)
         stored = [(Target(kind, text), Revocation(valid_time(at), signal)) for kind, text, at, signal in rows if kind]
-        return [await self._newest(lookup, stored) for lookup in lookups]
+        return [await self._strongest(lookup, stored) for lookup in lookups]
 
-    async def _newest(self, lookup: Lookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
+    async def _strongest(self, lookup: Lookup, stored: list[tuple[Target, Revocation]]) -> Revocation | None:
         own = [revocation for target, revocation in stored if target in lookup.targets]
         if not own:
             return None
-        newest = max(own, key=lambda one: one.revoked_at)
-        ((sent_at,),) = await self._rows.fetch(SENT_AT, key=lookup.key)
-        return newest if newest.covers(sent_at and valid_time(sent_at), lookup.reach_s) else None
+        ((written_at,),) = await self._rows.fetch(SENT_AT, key=lookup.key)
+        sent_at = min(filter(None, (written_at and valid_time(written_at), lookup.sent_by)), default=None)
+        meant = [one for one in own if one.covers(sent_at, lookup.reach_s)]
+        return max(meant, key=lambda one: (one.terminate_signal is not None, one.revoked_at), default=None)

@@ -14,7 +14,7 @@ from kombu.exceptions import EncodeError
 from kombu.utils import json
 
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import revoking
+from receiver.celery import counting, revoking
 from receiver.celery.control.refused import check_offered
 from receiver.celery.control.replies import reply_message
 from receiver.celery.control.table import text_of
@@ -51,14 +51,21 @@ class Consumer:
 class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     """One worker in Celery's mailbox, for one command at a time.
 
-    `running` returns the message, the process id and the start time of each running task.
+    `running` returns the message, the process id and the start time of each running task. `count_waiting` returns the
+    number of tasks that wait in a queue.
     """
 
-    def __init__(self, consumer: Consumer, running: Callable[[], Iterable[tuple[Message, int, float]]]) -> None:
+    def __init__(
+        self,
+        consumer: Consumer,
+        running: Callable[[], Iterable[tuple[Message, int, float]]],
+        count_waiting: Callable[[str], int],
+    ) -> None:
         self._celery = consumer.app
         state = AttributeDict(app=self._celery, hostname=consumer.hostname, consumer=consumer, tset=set)
         super().__init__(consumer.hostname, state, handlers=Panel.data, mailbox=self._celery.control.mailbox)
         self._running = running
+        self._count_waiting = count_waiting
         self._reply: Reply | None = None
         self.wants_shutdown = False
 
@@ -75,6 +82,8 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         check_offered(method)
         if method in revoking.METHODS:
             return nok("a revocation is written by its sender")
+        if method == counting.COMMAND:
+            return ok(self._count_waiting(arguments["queue"]))
         # Celery's handlers for these would look in this process, which does not have the requests of its children.
         if method in {"active", "dump_active"}:
             return self._active(safe=bool(arguments.get("safe")))

@@ -57,12 +57,41 @@ def limited():
     journal(f"at {time.monotonic()}")
 
 
+@task(name="gated.slowly", rate_limit="30/m")
+def slowly(name):
+    journal(f"ran {name}")
+
+
 @task(name="gated.rejecting", acks_late=True, bind=True)
 def rejecting(self, times):
     journal(f"redelivered {self.request.delivery_info['redelivered']}")
     if len(lines("redelivered")) <= times:
         raise Reject("not yet", requeue=True)
     return "at last"
+
+
+@task(name="gated.retrying", bind=True)
+def retrying(self, name, countdown=None):
+    if not self.request.retries:
+        raise self.retry(countdown=countdown or 0)
+    journal(f"ran {name}")
+
+
+@task(name="gated.replaced", bind=True)
+def replaced(self, name):
+    raise self.replace(remind.si(name))
+
+
+@task(name="gated.requeued", acks_late=True, bind=True)
+def requeued(self, name):
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject("not yet", requeue=True)
+    journal(f"ran {name}")
+
+
+@task(name="gated.sending", exactly_once=True)
+def sending(name, task_id):
+    remind.apply_async([name], task_id=task_id)
 
 
 @task(name="gated.dropping")

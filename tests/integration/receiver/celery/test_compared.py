@@ -89,7 +89,6 @@ DIFFERENCES = {
         "state of add(1, 8)": ("SUCCESS", "PENDING"),
         "rows": (["1 + 8"], []),
     },
-    "message_count": {"passive": (3, "raises NotOffered"), "declaring": (3, "raises NotOffered")},
     "option_for_beat": {"exit code": (None, 2), "says what to use": (False, True)},
     # No end leaves a task at PENDING.
     "refused_content_and_limits_in_the_settings": {"state of add(1, 1)": ("PENDING", "FAILURE")},

@@ -5,9 +5,9 @@ import signal
 import time
 from asyncio import to_thread
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
-from kombu import Queue
 
 from receiver import outbox
 from receiver.testing import submitted
@@ -92,20 +92,22 @@ async def test_a_revocation_is_confirmed_without_a_worker(variables, shop):
     assert not await shop.sql("SELECT slot FROM receiver_control")
 
 
-def test_a_queue_can_be_declared_but_not_counted():
+def counted(name, **how):
     with app.connection_for_write() as connection:
-        channel = connection.default_channel
-        declared = Queue("mail")(channel).queue_declare()
-        assert declared.queue == declared[0] == "mail"
-        for count in (
-            lambda: declared.message_count,
-            lambda: declared[1],
-            lambda: tuple(declared),
-            lambda: channel.queue_declare("mail", passive=True),
-            lambda: channel._size("mail"),
-        ):
-            with pytest.raises(OSError, match="receiver_tasks_waiting"):
-                count()
+        return connection.default_channel.queue_declare(name, **how).message_count
+
+
+async def test_a_worker_counts_the_tasks_that_wait_but_not_those_that_run(variables, shop, tmp_path):
+    release = tmp_path / "release"
+    for queue in ("celery", "celery", "mail", "nobody's", "nobody's", "nobody's"):
+        await to_thread(jobs.hold.apply_async, [str(release)], queue=queue)
+    await to_thread(jobs.mail.delay)
+    await to_thread(jobs.mail.apply_async, countdown=3600)
+    async with working(variables, "-Q", "celery"):
+        await eventually(lambda: call("active"))
+        for queue, count in {"celery": 1, "mail": 2, "nobody's": 3}.items():
+            await eventually(partial(to_thread, counted, queue, passive=True), count.__eq__)
+        release.touch()
 
 
 @pytest.mark.long

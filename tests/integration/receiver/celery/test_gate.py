@@ -8,7 +8,9 @@ from asyncio import to_thread
 import pytest
 from celery import chain
 
+from receiver.app.gate import gate_of
 from receiver.celery import app_of, joining
+from receiver.outbox.revoked import Revoked
 from receiver.testing import apply, run_tasks
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.library import engine_of
@@ -67,6 +69,103 @@ async def test_an_old_revocation_holds_for_a_later_step_but_not_for_an_id_that_i
     assert jobs.lines("ran") == ["first", "a day later"]
 
 
+async def hours_pass(shop, hours):
+    await shop.sql("UPDATE receiver_revocations SET revoked_at = revoked_at - INTERVAL %s HOUR", hours)
+    await shop.sql(
+        "UPDATE receiver_outbox SET created_at = created_at - INTERVAL %s HOUR, request = JSON_REPLACE(request,"
+        " '$.payload.sent_at', CAST(request->'$.payload.sent_at' AS SIGNED) - 3600 * %s)",
+        hours,
+        hours,
+    )
+
+
+async def run_all(jobs, shop):
+    while await run_tasks(jobs.app, dsn=shop.dsn):
+        pass
+
+
+def uses_of(jobs, task_id):
+    """Each way in which a message with this id follows from another one, under the name that its task notes."""
+    step = jobs.remind.si
+
+    def own(signature):
+        return signature.set(task_id=task_id, ignore_result=True)
+
+    return {
+        "retry": own(jobs.retrying.si("retry")),
+        "large retry": own(jobs.retrying.si("large retry", countdown=None).set(headers={"long": "x" * 600_000})),
+        "replacement": own(jobs.replaced.si("replacement")),
+        "requeue": own(jobs.requeued.si("requeue")),
+        "step": step("-") | step("-") | own(step("step")),
+        "step of a retry": jobs.retrying.si("-") | own(step("step of a retry")),
+        "step of a body": jobs.credit.si("-") | own(step("step of a body")),
+        "link": step("-").set(link=own(step("link"))),
+        "sent by a body": jobs.sending.si("sent by a body", task_id),
+    }
+
+
+async def send_all(uses):
+    for signature in uses.values():
+        await to_thread(signature.apply_async)
+
+
+async def test_all_that_follows_from_an_id_that_is_used_again_runs(jobs, shop):
+    await to_thread(jobs.app.control.revoke, "reminder-7", terminate=True)
+    await hours_pass(shop, 4)
+    await send_all(uses := uses_of(jobs, "reminder-7"))
+    await run_all(jobs, shop)
+    assert set(jobs.lines("ran")) - {"-"} == uses.keys()
+
+
+@pytest.mark.parametrize("release", ["this", "0.6.0"])
+async def test_all_that_follows_from_revoked_work_is_dropped_next_week(jobs, shop, release):
+    await send_all(uses_of(jobs, "reminder-7"))
+    await to_thread(jobs.app.control.revoke, "reminder-7")
+    await hours_pass(shop, 7 * 24)
+    if release == "0.6.0":
+        await shop.sql("UPDATE receiver_outbox SET request = JSON_REMOVE(request, '$.payload.sent_at')")
+    await run_all(jobs, shop)
+    assert set(jobs.lines("ran")) - {"-"} == {"sent by a body"}  # the application has sent this one only now
+
+
+@pytest.mark.parametrize("removed", [False, True], ids=["rows kept", "rows removed"])
+async def test_a_retry_counts_as_sent_with_its_first_task(jobs, shop, removed):
+    await to_thread(jobs.app.control.revoke, ["used again", "revoked twice"])
+    await hours_pass(shop, 4)
+    for name in ("used again", "revoked twice", "revoked"):
+        await to_thread(jobs.retrying.apply_async, (name, 60), task_id=name)
+    await run_tasks(jobs.app, dsn=shop.dsn)
+    await to_thread(jobs.app.control.revoke, ["revoked twice", "revoked"])
+    await hours_pass(shop, 8 * 24)
+    await shop.sql("UPDATE receiver_outbox SET created_at = UTC_TIMESTAMP(6) WHERE state = 'waiting'")  # a late retry
+    if removed:
+        await shop.sql("DELETE FROM receiver_outbox WHERE state = 'submitted'")
+    await run_all(jobs, shop)
+    assert jobs.lines("ran") == ["used again"]
+
+
+async def test_a_plain_revocation_neither_undoes_nor_renews_a_termination(jobs, shop, receiver):
+    control, revoked = jobs.app.control, Revoked(receiver.lane(), "a" * 32)
+    await to_thread(control.revoke, "old", terminate=True)
+    await hours_pass(shop, 4)
+    for name in ("old", "first", "last", "stamped"):
+        signature = jobs.remind.si(name).set(task_id=name)
+        signature.stamp(export=name)
+        await to_thread(signature.delay)
+    await to_thread(control.revoke, "first", terminate=True)
+    await to_thread(control.revoke_by_stamped_headers, {"export": "stamped"}, terminate=True, signal="SIGKILL")
+    await to_thread(control.revoke, ["old", "first", "last", "stamped"])
+    await to_thread(control.revoke, "last", terminate=True)
+
+    app_of(jobs.app).discover()
+    signals = {}
+    for row in await shop.sql("SELECT * FROM receiver_outbox WHERE handler = 'gated.remind'"):
+        payload = json.loads(row["request"])["payload"]
+        lookup = gate_of(app_of(jobs.app)).lookup_for(row["operation_key"], "celery", payload)
+        signals[payload["headers"]["id"]] = (await revoked.find(lookup)).terminate_signal
+    assert signals == {"old": None, "first": "SIGTERM", "last": "SIGTERM", "stamped": "SIGKILL"}
+
+
 async def test_a_stamp_revokes_the_tasks_that_have_it(jobs, shop):
     for customer in (7, 8):
         signature = jobs.remind.si(customer)
@@ -120,6 +219,17 @@ async def test_a_rate_limit_spreads_its_tasks_and_leaves_the_only_slot_to_others
         times = [float(one) for one in await written(jobs, "at", 20)]
     assert times[-1] - times[1] > 17 / 5
     assert "other" in jobs.lines("ran")[:-1]
+
+
+@pytest.mark.long
+async def test_the_turns_of_revoked_tasks_hold_up_no_new_one(jobs, shop, work):
+    results = [await to_thread(jobs.slowly.delay, "early") for _ in range(100)]  # turns for 200 s
+    async with work(2):
+        await written(jobs, "ran", 5)
+        await to_thread(jobs.app.control.revoke, [one.id for one in results])
+        for _ in range(2):
+            await to_thread(jobs.slowly.delay, "new")
+        await written(jobs, "ran new", 2)
 
 
 async def test_a_rejected_task_goes_on_beyond_its_attempts(jobs, shop):
