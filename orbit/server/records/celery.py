@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.statement import Statement
-from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION, hides_name, is_hashed
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, hides_name, is_hashed
 from orbit.protocol.json import strict
 from orbit.server.records.columns import label_id_hash
 from orbit.server.records.tables import attempts, tasks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from orbit.mysql.transaction import Transaction
 
@@ -44,6 +44,17 @@ BY_INDEX: Final = _search(f"{tasks} FORCE INDEX (ix_tasks_label_id)")
 _AMONG_NEWEST: Final = _search(
     "(SELECT task_id, handler, queue_id, application_id, payload_version, labels, created_at"
     f" FROM {tasks} ORDER BY task_id DESC LIMIT {WITHOUT_INDEX}) AS newest"
+)
+RUNS: Final = Statement(
+    f"""
+    SELECT task_id, state FROM (
+        SELECT task_id, state, created_at FROM {tasks} FORCE INDEX (ix_tasks_label_id)
+        WHERE {label_id_hash("labels")} = {label_id_hash("%s")} AND LOCATE(%s, labels) > 0 AND {_IS_CELERY}
+            AND queue_id = %s AND application_id = %s AND handler NOT IN {tuple(sorted(ANNOUNCEMENTS))}
+        ORDER BY task_id DESC LIMIT {FOUND_MOST}
+    ) AS newest ORDER BY created_at, task_id
+    """,
+    ("member", "member", "member", "queue_id", "application_id"),
 )
 PAYLOAD: Final = Statement(f"SELECT payload FROM {tasks} WHERE task_id = %s", ("task_id",))
 LAST_EXCEPTION: Final = Statement(
@@ -79,12 +90,33 @@ async def find(
     tx: Transaction, celery_id: str, queue_id: str | None = None, application_id: str | None = None
 ) -> list[Found]:
     """Return the tasks with this id, newest first. Without a queue and an application, those of all are searched."""
-    member = strict.canonical({ID_LABEL: celery_id}).decode()[1:-1]
+    statement = BY_INDEX if await _is_indexed(tx) else _AMONG_NEWEST
+    given = {"member": _member(celery_id), "queue_id": queue_id, "application_id": application_id}
+    return [Found(*row) for row in await tx.fetch(statement, given)]
+
+
+async def runs(tx: Transaction, queue_id: str, ids: Sequence[tuple[str, str]]) -> list[list[tuple[str, str]]]:
+    """For each pair of an application's id and Celery's, return the ids and states of its newest tasks, oldest first.
+
+    Without the index, nothing is found, because each id would take a search of its own.
+    """
+    if not await _is_indexed(tx):
+        return []
+    asked = [
+        (RUNS, {"member": _member(celery_id), "queue_id": queue_id, "application_id": application_id})
+        for application_id, celery_id in ids
+    ]
+    return [answer.rows for answer in await tx.together(*asked)]
+
+
+async def _is_indexed(tx: Transaction) -> bool:
     version = await tx.fetch_one(_VERSION_IF_INDEXED)
     # OceanBase does not match the expression with its index, and would read all tasks.
-    statement = _AMONG_NEWEST if version is None or is_oceanbase(version[0]) else BY_INDEX
-    rows = await tx.fetch(statement, {"member": member, "queue_id": queue_id, "application_id": application_id})
-    return [Found(*row) for row in rows]
+    return version is not None and not is_oceanbase(version[0])
+
+
+def _member(celery_id: str) -> str:
+    return strict.canonical({ID_LABEL: celery_id}).decode()[1:-1]
 
 
 async def names_of_tasks(tx: Transaction, handlers: Mapping[str, str]) -> dict[str, str]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sqlalchemy import Table, bindparam, delete, exists, literal_column, select, text
 
 from orbit.mysql.statement import Statement, compile_statement, same
+from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.server.decide.delivery import OVER
 from orbit.server.records.attempts import TOKEN_FLOOR
 from orbit.server.records.tables import (
@@ -57,7 +58,7 @@ NEXT_APPLICATION: Final = Statement(
 )
 """The next application that has tasks in a queue. For a DISTINCT, MySQL may read the whole index."""
 OLD: Final = compile_statement(
-    select(_T.updated_at, _T.task_id)
+    select(_T.updated_at, _T.task_id, _T.error_code)
     .with_hint(tasks, "FORCE INDEX (ix_tasks_listed)", "mysql")
     .where(
         _T.queue_id == bindparam("queue_id"),
@@ -70,25 +71,53 @@ OLD: Final = compile_statement(
     .limit(bindparam("page"))
 )
 """A page of tasks in one state that have not changed since a time, the oldest first."""
-_OPEN: Final = deliveries.c.state.not_in([literal_column(f"'{state}'") for state in sorted(OVER)])
-_UNDELIVERED: Final = exists(
-    select(literal_column("1"))
-    .select_from(events)
-    .join(subscriptions, subscriptions.c.queue_id == events.c.queue_id)
-    .join(
-        deliveries,
-        (deliveries.c.subscription_id == subscriptions.c.subscription_id)
-        & (deliveries.c.event_id == events.c.event_id),
+_DELIVERIES_OF_TASK: Final = (
+    f"FROM {events} AS e STRAIGHT_JOIN {subscriptions} AS s ON s.queue_id = e.queue_id"
+    f" STRAIGHT_JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)"
+    " ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id WHERE e.task_id = t.task_id"
+)
+_OVER: Final = ", ".join(f"'{state}'" for state in sorted(OVER))
+MEMBERS: Final = Statement(
+    f"""
+    SELECT task_id, application_id, state, error_code, created_at, updated_at, operation_key, concurrency_key,
+        IF(payload_version = '{PAYLOAD_VERSION}', labels, NULL), retry_of,
+        IF(state = 'SUCCEEDED', NULL, (
+            SELECT JSON_ARRAYAGG(details->>'$.new_task_id') FROM {audit} FORCE INDEX (ix_audit_object)
+            WHERE object_id = t.task_id AND action = 'task.retry'
+        )),
+        (SELECT MAX(d.updated_at) {_DELIVERIES_OF_TASK}),
+        (SELECT MAX(d.state NOT IN ({_OVER})) {_DELIVERIES_OF_TASK})
+    FROM {tasks} AS t FORCE INDEX (PRIMARY) WHERE task_id IN (%s)
+    """,
+    ("task_ids",),
+)
+"""The facts for `decide.retention.Member`. No index leads from a task to its retries, but its audit does."""
+
+
+def _length(column: str) -> str:
+    return f"COALESCE(OCTET_LENGTH({column}), 0)"
+
+
+_OF_ATTEMPTS: Final = "AS x ON x.attempt_id = a.attempt_id WHERE a.task_id = t.task_id"
+_SIZES_IN_OTHER_TABLES: Final = (
+    (_length("event"), f"{events} WHERE task_id = t.task_id"),
+    (_length("a.result"), f"{attempts} AS a WHERE a.task_id = t.task_id"),
+    (_length("x.result"), f"{attempts} AS a STRAIGHT_JOIN {evidence} {_OF_ATTEMPTS}"),
+    (_length("x.receipt"), f"{attempts} AS a STRAIGHT_JOIN {worker_receipts} {_OF_ATTEMPTS}"),
+    (f"{_length('details')} + {_length('evidence')}", f"{audit} WHERE object_id = t.task_id"),
+)
+_ROW_BYTES: Final = 256
+"""About what the ids, times and digests of a row take."""
+SIZES: Final = Statement(
+    f"SELECT task_id, {_ROW_BYTES} + {_length('t.payload')} + {_length('t.result')}"
+    + "".join(
+        f" + COALESCE((SELECT SUM({_ROW_BYTES} + {size}) FROM {rows}), 0)" for size, rows in _SIZES_IN_OTHER_TABLES
     )
-    .where(events.c.task_id == _T.task_id, _OPEN | (deliveries.c.updated_at >= bindparam("over_before")))
-    .correlate(tasks)
+    + f" FROM {tasks} AS t FORCE INDEX (PRIMARY) WHERE task_id IN (%s)",
+    ("task_ids",),
 )
-_REMOVABLE: Final = select(_T.task_id, _T.operation_key, _T.concurrency_key).where(
-    _T.task_id.in_(_TASK_IDS), ~_UNDELIVERED
-)
-REMOVABLE: Final = compile_statement(_REMOVABLE)
-"""Those of some tasks whose deliveries were all over before a time. A finished task never changes again."""
-LOCK_REMOVABLE: Final = compile_statement(_REMOVABLE.with_for_update(skip_locked=True))
+"""The bytes of each task with its other rows. A DELETE writes all of them to the binary log."""
+LOCK: Final = compile_statement(select(_T.task_id).where(_T.task_id.in_(_TASK_IDS)).with_for_update(skip_locked=True))
 NOTE_REMOVAL: Final = Statement(
     f"INSERT INTO {queue_removals} (queue_id, removed_until)"
     f" SELECT %s, newest FROM (SELECT MAX(updated_at) AS newest FROM {tasks} WHERE task_id IN (%s)) AS removed"

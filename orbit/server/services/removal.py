@@ -13,11 +13,12 @@ from msgspec import UNSET
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.json.values import format_time, parse_id, parse_time
+from orbit.server.decide.retention import Rule
 from orbit.server.records import retention as sql
 from orbit.server.records.replay import REMOVED_UNTIL
 from orbit.server.records.schedules import CLOCK
 from orbit.server.services.access import check_queue
-from orbit.server.services.retention import Place, Retention, Rule
+from orbit.server.services.retention import Place, Retention
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -46,7 +47,7 @@ async def status(platform: Platform, caller: Caller, queue_id: str) -> RemovalSt
 
 
 async def remove(platform: Platform, caller: Caller, queue_id: str, request: RemoveTasks) -> TasksRemoved:
-    """Remove one page of tasks. Raises ApiError, InvalidValue and the errors of `LanePool.run`. Safe to repeat."""
+    """Remove some tasks. Raises ApiError, InvalidValue and the errors of `LanePool.run`. Safe to repeat."""
     await check_queue(platform.pool, caller, queue_id, platform.limits)
     rule = Rule(
         queue_id,

@@ -2,7 +2,7 @@
 
 A queue keeps everything until an administrator sets its `retention_days`. A task is removed when it has been in a final
 state for so long and all its events were acknowledged. So a consumer that was down for a month still gets its events.
-Tasks in NEEDS_REVIEW are never removed, because they wait for a person.
+A task and its retries go as a whole, and a review stays until a person has decided; see `decide.retention`.
 
 With a task go its attempts with their reports and receipts, its events and their deliveries. Afterwards, the receipts
 of the operation keys are removed too, and workers that have ended. The audit stays. All this happens in small
@@ -14,47 +14,36 @@ task is left: its receipts, its audit and the free permit of its concurrency key
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from contextlib import aclosing
 from datetime import datetime
-from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.http.tasks import TaskState
+from orbit.server.decide.retention import Rule
 from orbit.server.decide.task import COMPLETED
 from orbit.server.records import retention as sql
+from orbit.server.services.histories import due_histories, read_members
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence
 
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
+    from orbit.server.decide.retention import Member
 
 TABLES: Final = (*sql.REMOVE, "operations", "worker_instances", "audit", "concurrency_permits")
 """The tables that lose rows."""
 PAGE: Final = 500
 BATCH: Final = 100
+BATCH_BYTES: Final = 1024 * 1024
+"""A transaction removes at most BATCH tasks and BATCH_BYTES. A larger task gets a transaction of its own."""
+STEP_S: Final = 2.0
+"""After this time, a step returns as soon as it has made any progress, because a request waits for it."""
+_STATES: Final = sorted(state.value for state in (*COMPLETED, TaskState.NEEDS_REVIEW))
 _LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
-_NEVER: Final = datetime(9999, 1, 1)  # noqa: DTZ001
-
-
-class Rule(NamedTuple):
-    """Which tasks of a queue go: those that ended before these times, in UTC, except those with `keep_keys`.
-
-    A `requested` removal leaves nothing of a task. It also counts a task's age from the end of its deliveries, so that
-    a result that was stored late can be replayed for as long as any other.
-    """
-
-    queue_id: str
-    finished_before: datetime
-    failed_before: datetime
-    keep_keys: frozenset[str] = frozenset()
-    requested: bool = False
-
-    def before(self, state: str) -> datetime:
-        """Return the time for tasks in this state."""
-        return self.failed_before if state == TaskState.FAILED else self.finished_before
 
 
 class Place(NamedTuple):
@@ -63,7 +52,22 @@ class Place(NamedTuple):
     application_id: str = ""
     state: str = ""
     at: datetime = _LONG_AGO
-    task_id: str = ""
+    task_id: str = "0" * 32
+
+
+class _Page(NamedTuple):
+    """Tasks that are old enough to be the end of a history that goes, and the place after which they were found."""
+
+    start: Place
+    tasks: list[Place]
+    end: Place
+
+
+class _Planned(NamedTuple):
+    """A task as it was when its history was found to be due. `history` is the id of the first task of that."""
+
+    history: str
+    task: Member
 
 
 class Retention:
@@ -78,53 +82,109 @@ class Retention:
         """Remove everything that is too old now. Raises the errors of `LanePool.run`. Safe to cancel and to repeat."""
         queues = await self._fetch(sql.QUEUES)
         for queue_id, before in queues:
-            rule = Rule(queue_id, before, before)
-            async for task_ids, place in self._old(rule, Place()):
-                await self._remove_tasks(rule, place.state, task_ids)
+            place: Place | None = Place()
+            while place is not None:
+                _, place = await self._step(Rule(queue_id, before, before), place)
         if queues:
             await self._remove_receipts()
             await self._remove_instances()
 
     async def step(self, rule: Rule, after: Place) -> tuple[int, Place | None]:
-        """Remove one page of tasks. Return their number, and where to go on. Raises and cancels as `run_once` does."""
-        async with aclosing(self._old(rule, after)) as pages:
-            async for task_ids, place in pages:
-                return await self._remove_tasks(rule, place.state, task_ids), place
-        await self._remove_instances(rule.queue_id)
-        return 0, None
+        """Remove some tasks. Return their number, and where to go on. Raises and cancels as `run_once` does."""
+        count, place = await self._step(rule, after)
+        if place is None:
+            await self._remove_instances(rule.queue_id)
+        return count, place
 
     async def count(self) -> dict[str, int]:
         """Return how many tasks `run_once` would remove now, by queue."""
         found: dict[str, int] = {}
         for queue_id, before in await self._fetch(sql.QUEUES):
+            rule = Rule(queue_id, before, before)
             found[queue_id] = 0
-            async for task_ids, _ in self._old(Rule(queue_id, before, before), Place()):
-                found[queue_id] += len(await self._fetch(sql.REMOVABLE, task_ids=task_ids, over_before=_NEVER))
+            async for page in self._old(rule, Place()):
+                task_ids = [one.task_id for one in page.tasks]
+                histories = await due_histories(self._pool, self._budget_s, rule, task_ids)
+                # A history can be found from several pages, but only one has its last task.
+                found[queue_id] += sum(len(one) for one in histories if one[-1].task_id in task_ids)
         return found
 
-    async def _old(self, rule: Rule, after: Place) -> AsyncGenerator[tuple[list[str], Place]]:
-        """Yield the ids of the tasks that ended long enough ago, page by page, each with the place of its last task."""
+    async def _step(self, rule: Rule, after: Place) -> tuple[int, Place | None]:
+        async with aclosing(self._old(rule, after)) as pages:
+            async for page in pages:
+                return await self._remove_page(rule, page)
+        return 0, None
+
+    async def _old(self, rule: Rule, after: Place) -> AsyncGenerator[_Page]:
+        """Yield the tasks that ended long enough ago, page by page."""
         applications = [after.application_id] if after.application_id else []
         last = after.application_id
         while found := await self._fetch(sql.NEXT_APPLICATION, queue_id=rule.queue_id, after=last):
             applications.append(last := found[0][0])
-        for stream in product(applications, sorted(state.value for state in COMPLETED)):
+        for stream in product(applications, _STATES):
             if stream < after[:2]:
                 continue
             place = after if stream == after[:2] else Place(*stream)
             scope = {"queue_id": rule.queue_id, "before": rule.before(place.state), "page": PAGE}
             while rows := await self._fetch(sql.OLD, **scope, **place._asdict()):
-                place = Place(*stream, *rows[-1])
-                yield [task_id for _, task_id in rows], place
+                start, place = place, Place(*stream, *rows[-1][:2])
+                old = [Place(*stream, at, task_id) for at, task_id, code in rows if at < rule.before(place.state, code)]
+                yield _Page(start, old, place)
 
-    async def _remove_tasks(self, rule: Rule, state: str, task_ids: Sequence[str]) -> int:
-        count = 0
-        for start in range(0, len(task_ids), BATCH):
-            work = partial(_remove_batch, rule, state, task_ids[start : start + BATCH])
-            rows = await self._pool.run_again(work, budget_s=self._budget_s)
-            self.removed.update(rows)
-            count += rows.get("tasks", 0)
-        return count
+    async def _remove_page(self, rule: Rule, page: _Page) -> tuple[int, Place]:
+        """Remove the histories of a page, or as many as time allows. Return the number of tasks, and where to go on."""
+        deadline = time.monotonic() + STEP_S
+        count, reached = 0, page.start
+        for start in range(0, len(page.tasks), BATCH):
+            places = page.tasks[start : start + BATCH]
+            histories = await due_histories(self._pool, self._budget_s, rule, [one.task_id for one in places])
+            held: set[str] = set()
+            async with aclosing(self._batches(histories)) as batches:
+                async for batch in batches:
+                    count += await self._remove_batch(rule, batch, held)
+                    if count and time.monotonic() > deadline:
+                        return count, reached
+            reached = places[-1]
+            if time.monotonic() > deadline:
+                return count, reached
+        return count, page.end
+
+    async def _batches(self, histories: Sequence[Sequence[Member]]) -> AsyncGenerator[list[_Planned]]:
+        """Yield the tasks in their order, in lists for one transaction each."""
+        planned = [_Planned(history[0].task_id, task) for history in histories for task in history]
+        for start in range(0, len(planned), BATCH):
+            some = planned[start : start + BATCH]
+            sizes = dict(await self._fetch(sql.SIZES, task_ids=[one.task.task_id for one in some]))
+            batch: list[_Planned] = []
+            batch_bytes = 0
+            for one in some:
+                size = sizes.get(one.task.task_id, 0)
+                if batch and batch_bytes + size > BATCH_BYTES:
+                    yield batch
+                    batch, batch_bytes = [], 0
+                batch.append(one)
+                batch_bytes += size
+            yield batch
+
+    async def _remove_batch(self, rule: Rule, batch: Sequence[_Planned], held: set[str]) -> int:
+        """Remove these tasks, and return their number. The histories in `held` stay, and more are added to it.
+
+        A history is held if a task of it is locked or has changed, as by a retry. No later task may go before that one.
+        """
+        if not (batch := [one for one in batch if one.history not in held]):
+            return 0
+
+        async def work(tx: Transaction) -> tuple[set[str], dict[str, int]]:
+            locked = _column(await tx.fetch(sql.LOCK, {"task_ids": [one.task.task_id for one in batch]}))
+            current = await read_members(tx, locked) if locked else {}
+            changed = {one.history for one in batch if current.get(one.task.task_id) != one.task}
+            tasks = [one.task for one in batch if one.history not in changed]
+            return changed, await _remove_tasks(tx, rule, tasks) if tasks else {}
+
+        changed, rows = await self._pool.run_again(work, budget_s=self._budget_s)
+        held.update(changed)
+        self.removed.update(rows)
+        return rows.get("tasks", 0)
 
     async def _remove_receipts(self) -> None:
         place: tuple[str, ...] = ("", "", "", "")
@@ -156,14 +216,10 @@ class Retention:
         return await self._pool.read(lambda tx: tx.fetch(statement, given), budget_s=self._budget_s)
 
 
-async def _remove_batch(rule: Rule, state: str, task_ids: Sequence[str], tx: Transaction) -> dict[str, int]:
-    """Remove those of the tasks that nothing holds. Return the numbers of removed rows by table."""
+async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) -> dict[str, int]:
+    """Remove these locked tasks. Return the numbers of removed rows by table."""
     queue = {"queue_id": rule.queue_id}
-    over_before = rule.before(state) if rule.requested else _NEVER
-    locked = await tx.fetch(sql.LOCK_REMOVABLE, {"task_ids": task_ids, "over_before": over_before})
-    concurrency_keys = {task_id: one for task_id, key, one in locked if key not in rule.keep_keys}
-    if not (found := list(concurrency_keys)):
-        return {}
+    found = [one.task_id for one in tasks]
     await tx.execute(sql.NOTE_REMOVAL, {**queue, "task_ids": found})
     event_ids = _column(await tx.fetch(sql.EVENTS, {"task_ids": found}))
     rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
@@ -187,7 +243,9 @@ async def _remove_batch(rule: Rule, state: str, task_ids: Sequence[str], tx: Tra
         audited = [*found, *(delivery_id for _, delivery_id in delivered)]
         removed["operations"] = (await tx.execute(sql.REMOVE_OPERATIONS, {"ids": found})).rowcount
         removed["audit"] = (await tx.execute(sql.REMOVE_AUDIT, {"ids": audited})).rowcount
-        removed["concurrency_permits"] = await _remove_permits(tx, rule.queue_id, concurrency_keys.values())
+        removed["concurrency_permits"] = await _remove_permits(
+            tx, rule.queue_id, (one.concurrency_key for one in tasks)
+        )
     return removed
 
 

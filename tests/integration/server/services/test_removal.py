@@ -61,6 +61,8 @@ async def test_failed_tasks_have_their_own_time_and_what_stays_holds_up_no_other
 async def test_the_key_and_the_audit_go_with_their_task(workshop):
     task_id = await ended(workshop, Outcome.FAILED)
     await recovery.retry(workshop.platform, workshop.caller, new_id(), task_id)
+    hand = await workshop.hire()
+    await hand.finish(await hand.run())
 
     async def traces():
         receipts = await workshop.table("operations", resource_id=task_id)
