@@ -15,7 +15,9 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.commands.run import USAGE, fail, read_settings, run, say
+from receiver.inbox.access import Rows
 from receiver.outbox.rows import CALL_S, Outbox
+from receiver.repair.prune import outbox
 from receiver.repair.prune.horizon import read_horizon
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
@@ -82,13 +84,17 @@ async def _prune(
 async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
     """Delete the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
     async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as deleting:
-        rows, remover = (Outbox(one, settings.credentials.queue_id) for one in (lane, deleting))
+        rows = Outbox(lane, settings.credentials.queue_id)
         if await rows.summary() is None:
             return None
         count = 0
         try:
             async for page in rows.done(await rows.now() - older_than):
-                count += len(page) if dry_run else await remover.remove(page)
+                if dry_run:
+                    count += len(page)
+                    continue
+                for entries in await outbox.in_batches(Rows(lane, {}, CALL_S), page):
+                    count += await deleting.run(partial(outbox.remove, entries), budget_s=CALL_S)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise

@@ -50,12 +50,12 @@ DUE_PAGE: Final = sql(
 can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
 
 HOLD: Final = sql(f"SELECT event_id FROM {_BY_ID} {_THESE} LOCK IN SHARE MODE")
-LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE")
+LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_THESE} FOR UPDATE SKIP LOCKED")
 MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_THESE}")
 SHORTEN: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
 )
-REMOVE: Final = sql(f"DELETE FROM receiver_inbox {_THESE}")
+REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_THESE}")
 
 INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"

@@ -27,7 +27,10 @@ WITH_EVENTS: Final = sql(
 )
 
 LOCK: Final = sql(f"SELECT {_DIGEST} {_THESE} FOR UPDATE")
-LOCK_OLD: Final = sql(f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_THESE} FOR UPDATE")
+LOCK_OLD: Final = sql(
+    f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_THESE} FOR UPDATE SKIP LOCKED"
+)
+"""The application can lock views by reading them, and must not get a deadlock from a removal."""
 _SET: Final = (
     "receiver_task_views SET task_version = $task_version, last_event_id = $last_event_id, state = $state,"
     " updated_at = UTC_TIMESTAMP(6)"
@@ -39,4 +42,5 @@ CREATE: Final = sql(
 REPLACE: Final = sql(f"UPDATE {_SET}, result = $result {_ONE}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_SET} {_ONE}")
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_ONE}")
-REMOVE: Final = sql("DELETE FROM receiver_task_views WHERE $scope AND task_id IN ($task_ids)")
+REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_ONE}")
+"""For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""

@@ -88,7 +88,6 @@ ANSWERED: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
 )
-REMOVE: Final = sql(f"DELETE FROM receiver_outbox {_THESE} AND state IN ('submitted', 'discarded')")
 
 
 class Entry(NamedTuple):
@@ -312,10 +311,6 @@ class Outbox:
                 row[0] for row in await self._rows.fetch(ANSWERED, names=names, queue_id=self._queue_id, task_ids=ids)
             }
             yield [one for one in mine if one.task_id in found], [one for one in mine if one.task_id not in found]
-
-    async def remove(self, entries: Sequence[Entry]) -> int:
-        """Delete rows that were submitted or discarded. Return their number."""
-        return await self._change(REMOVE, entries)
 
     async def _groups(self) -> list[list[str]]:
         return await if_migrated(self._fetch(GROUPS)) or []

@@ -6,6 +6,7 @@ sweep, retention_sql        one such pass over the receiver's tables
 leftovers                   large messages, revocations and control messages, for the command and the worker
 needs                       the privileges, permissions and indexes for it
 tasks                       the transaction that removes a task's rows, for the command and the worker
+outbox                      delete finished rows of the outbox, for the command and the worker
 removal                     no I/O: which of these rows can go together
 horizon                     ask Orbit what it can still deliver
 """

@@ -1,21 +1,26 @@
 """Remove the large messages, revocations and control messages that no task can need any more.
 
 An installation works without these tables, so one that is missing or hidden from the account has nothing to remove.
+
+The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
+together with their entries in the index by time, and then each is deleted by its whole primary key; see `outbox`.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, time, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
 
-from orbit.mysql.transaction import Transaction
 from orbit.sdk import TaskState
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.outbox.outcome import State
 from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import CALL_S, Outbox
+from receiver.repair.prune.removal import BATCH, batches
 from receiver.repair.prune.sweep import LONG_AGO, paced
 
 if TYPE_CHECKING:
@@ -23,7 +28,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.statement import Parameter, Statement
+    from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.outbox.rows import Entry
 
@@ -38,18 +43,32 @@ OLD_BODIES: Final = sql(
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"
 )
-REMOVE_BODY: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND written_at <= $now")
-"""The time spares a message that a replay has written again meanwhile."""
+PARTS: Final = sql("SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC")
+_PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
+_LOCK_THESE: Final = "WHERE b.sha256 = $sha256 AND b.part IN ($parts) FOR UPDATE SKIP LOCKED"
+LOCK_PARTS: Final = replace(
+    sql(
+        f"{_PARTS} STRAIGHT_JOIN receiver_bodies AS entry FORCE INDEX (by_time)"
+        f" ON entry.part = b.part AND entry.written_at = b.written_at AND entry.sha256 = b.sha256 {_LOCK_THESE}"
+    ),
+    oceanbase_text=sql(f"{_PARTS} {_LOCK_THESE}").text,
+)
+REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
 OLDEST_REVOCATION: Final = sql(
     "SELECT revoked_at FROM receiver_revocations WHERE queue_id IN ($queues) ORDER BY revoked_at LIMIT 1"
 )
-REMOVE_REVOCATIONS: Final = sql(
-    "DELETE /*+ INDEX(receiver_revocations by_time) */ FROM receiver_revocations"
-    " WHERE revoked_at < $before AND queue_id IN ($queues) ORDER BY revoked_at LIMIT $most"
+LOCK_REVOCATIONS: Final = sql(
+    "SELECT kind, target, queue_id FROM receiver_revocations FORCE INDEX (by_time)"
+    " WHERE revoked_at < $before AND queue_id IN ($queues) ORDER BY revoked_at LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-REMOVE_CONTROL: Final = sql(
-    "DELETE FROM receiver_control WHERE expires_at < UTC_TIMESTAMP(6) ORDER BY expires_at LIMIT $most"
+REMOVE_REVOCATION: Final = sql(
+    "DELETE FROM receiver_revocations WHERE kind = $kind AND target = $target AND queue_id = $queue_id"
 )
+LOCK_CONTROL: Final = sql(
+    "SELECT slot, LENGTH(message) FROM receiver_control FORCE INDEX (by_expiry)"
+    " WHERE expires_at < UTC_TIMESTAMP(6) ORDER BY expires_at LIMIT $most FOR UPDATE SKIP LOCKED"
+)
+REMOVE_CONTROL: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
 
 
 class _Body(NamedTuple):
@@ -79,13 +98,18 @@ class Leftovers:
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
-        now = await self._outbox.now()
         at, after = LONG_AGO, ""
         while rows := await if_migrated(self._rows.fetch(OLD_BODIES, at=at, after=after, before=before, most=PAGE)):
             for body in map(_Body._make, rows):
                 at, after = body.written_at, body.sha256
                 if not body.in_outbox and not await self._can_run(body.key):
-                    await self._delete(REMOVE_BODY, sha256=body.sha256, now=now)
+                    await self._remove_body(body)
+
+    async def _remove_body(self, body: _Body) -> None:
+        """A message can be too large for one transaction. Its first part goes last, because a pass finds it by that."""
+        for parts in batches((part, size) for part, size in await self._rows.fetch(PARTS, sha256=body.sha256)):
+            if not await paced(self._commit(partial(_delete_parts, body, parts))):
+                return
 
     async def _can_run(self, key: str) -> bool:
         """A person can retry a task that has not succeeded. The retry has the same reference, but no outbox row."""
@@ -109,7 +133,7 @@ class Leftovers:
             if task.created_at <= oldest + REVOCATION_REACH:
                 return
             before = min(before, task.created_at - REVOCATION_REACH)
-        await self._delete_all(REMOVE_REVOCATIONS, before=before, queues=queues)
+        await self._repeat(partial(_delete_revocations, before, queues))
 
     async def _open_tasks(self) -> AsyncIterator[Entry]:
         """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
@@ -120,14 +144,32 @@ class Leftovers:
 
     async def remove_control_messages(self) -> None:
         """Remove the expired commands and replies. The table stays small anyway, but a reply can show arguments."""
-        await if_migrated(self._delete_all(REMOVE_CONTROL))
+        await if_migrated(self._repeat(_delete_control_messages))
 
-    async def _delete_all(self, statement: Statement, **values: Parameter) -> None:
-        while await self._delete(statement, most=PAGE, **values) == PAGE:
+    async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
+        while await paced(self._commit(delete)):
             pass
 
-    async def _delete(self, statement: Statement, **values: Parameter) -> int:
-        async def delete(tx: Transaction) -> int:
-            return (await tx.execute(statement, values)).rowcount
 
-        return await paced(self._commit(delete))
+async def _delete_parts(body: _Body, parts: list[int], tx: Transaction) -> int:
+    """Delete nothing if a replay writes the message again, or has done so. It begins with the first part."""
+    wanted = {0, *parts}
+    locked = dict(await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": sorted(wanted)}))
+    if locked.keys() != wanted or locked[0] != body.written_at:
+        return 0
+    for part in parts:
+        await tx.execute(REMOVE_PART, {"sha256": body.sha256, "part": part})
+    return len(parts)
+
+
+async def _delete_revocations(before: datetime, queues: list[str], tx: Transaction) -> int:
+    if rows := await tx.fetch(LOCK_REVOCATIONS, {"before": before, "queues": queues, "most": PAGE}):
+        await tx.together(*((REMOVE_REVOCATION, dict(zip(REMOVE_REVOCATION.names, row, strict=True))) for row in rows))
+    return len(rows)
+
+
+async def _delete_control_messages(tx: Transaction) -> int:
+    rows = await tx.fetch(LOCK_CONTROL, {"most": BATCH})
+    if slots := next(batches((slot, size) for slot, size in rows), []):
+        await tx.together(*((REMOVE_CONTROL, {"slot": slot}) for slot in slots))
+    return len(slots)

@@ -24,7 +24,7 @@ from receiver.inbox.body import Body, body_of, without_result
 from receiver.inbox.queries import SIZES
 from receiver.repair import RepairRefused
 from receiver.repair.prune.removal import batches
-from receiver.repair.prune.tasks import delete, lock_removable
+from receiver.repair.prune.tasks import delete, describe, lock_removable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -138,7 +138,7 @@ class Pruner:
                 return pruned
 
     async def _remove(self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool) -> Pruned:
-        removal, newest, _ = await lock_removable(tx, self._scope, event_ids, before, has_quarantine=self._quarantine)
+        removal, newest, *_ = await lock_removable(tx, self._scope, event_ids, before, has_quarantine=self._quarantine)
         if not dry_run:
             if newest is not None and self._has_state:
                 # The time of the prune commits first, so a replay never takes the removed events for lost ones.
@@ -153,7 +153,11 @@ class Pruner:
         With `every`, also of those without a result.
         """
         async for rows in self._rows.pages(event_sql.DUE_PAGE, PAGE, before=before, all=every):
-            for batch in batches((one, size) for one, size in rows if size is not None and one not in without):
+            sizes = {one: size for one, size in rows if size is not None and one not in without}
+            if every:  # the view goes too, and has the whole result even if the event has lost it
+                events = await describe(self._rows, list(sizes), has_quarantine=self._quarantine)
+                sizes |= {one.event_id: one.size for one in events}
+            for batch in batches(sizes.items()):
                 yield batch
             self._progress(len(rows))
 

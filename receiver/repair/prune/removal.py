@@ -7,15 +7,17 @@ with the view.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime
 
 BATCH: Final = 100
 BATCH_BYTES: Final = 1024 * 1024
-"""A transaction prunes at most BATCH events and BATCH_BYTES of text. A larger event gets a transaction of its own."""
+"""A transaction prunes at most BATCH things and BATCH_BYTES of text. A larger one gets a transaction of its own."""
+
+T = TypeVar("T")
 
 
 class Cutoffs(NamedTuple):
@@ -25,10 +27,8 @@ class Cutoffs(NamedTuple):
     failed: datetime
 
     def is_due(self, state: str, updated_at: datetime) -> bool:
-        """Return whether the task of such a view can go. One that waits for a review never does."""
-        if state == "NEEDS_REVIEW":
-            return False
-        return updated_at < (self.failed if state == "FAILED" else self.finished)
+        """Return whether the task of such a view can go once Orbit has removed it. Orbit keeps an open review."""
+        return updated_at < (self.failed if state in {"FAILED", "NEEDS_REVIEW"} else self.finished)
 
 
 class OldEvent(NamedTuple):
@@ -55,18 +55,38 @@ class Removal(NamedTuple):
     counts: dict[str, int]
 
 
-def batches(sizes: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
-    """Divide the ids of events, each given with its size, into the lists for one transaction each."""
-    batch: list[str] = []
+def batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
+    """Divide things, each given with its size, into the lists for one transaction each."""
+    batch: list[T] = []
     size_bytes = 0
-    for event_id, length in sizes:
+    for one, length in sizes:
         if batch and (len(batch) == BATCH or size_bytes + length > BATCH_BYTES):
             yield batch
             batch, size_bytes = [], 0
-        batch.append(event_id)
+        batch.append(one)
         size_bytes += length
     if batch:
         yield batch
+
+
+def originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
+    """Return the tasks in their order, but each after those that it repeats, directly or not."""
+    ordered: dict[str, None] = {}
+    for task_id in task_ids:
+        line = [task_id]
+        while (original := retry_of.get(line[-1])) and original not in ordered and original not in line:
+            line.append(original)
+        ordered |= dict.fromkeys(reversed(line))
+    return list(ordered)
+
+
+def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_of: Mapping[str, str]) -> set[str]:
+    """Add the retries of the tasks that stay, so that none outlasts its retry. `task_ids` are `originals_first`."""
+    found = set(staying)
+    for task_id in task_ids:
+        if retry_of.get(task_id) in found:
+            found.add(task_id)
+    return found
 
 
 def removable(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:

@@ -44,8 +44,9 @@ EVERY: Final = timedelta(minutes=5)
 """The time between passes, unless the retention itself is shorter."""
 FIRST_WITHIN_S: Final = 5.0
 """The first pass comes soon, so that frequent restarts do not prevent it."""
-UNANSWERED_EVERY_S: Final = 3600.0
-"""Rows of the outbox without a result are looked at less often, because Orbit must be asked for each of their tasks."""
+THOROUGH_EVERY_S: Final = 3600.0
+"""Only a thorough pass looks at events that have waited for long, and at rows of the outbox without a result, because
+Orbit must be asked for each of them."""
 
 _log: Final = get_logger(__name__)
 
@@ -69,7 +70,7 @@ class Remover:
         self._queue_id = settings.credentials.queue_id
         self._rows = Rows(lanes, settings.scope, state.CALL_S)
         self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        self._unanswered_at = 0.0
+        self._thorough_at = 0.0
 
     async def run(self, retention: Retention) -> Never:
         """Make passes until this is cancelled."""
@@ -104,13 +105,14 @@ class Remover:
         )
         in_orbit = await self._remove_in_orbit(request)
         sweep = Sweep(self._client, self._lanes, self._settings, cutoffs, self._check_fence)
+        thorough = time.monotonic() >= self._thorough_at
         for name in self._names:
-            await sweep.inbox(name)
+            await sweep.inbox(name, thorough=thorough)
             await sweep.quarantine(name)
         await sweep.given_up_in_outbox()
-        if time.monotonic() >= self._unanswered_at:
+        if thorough:
             await sweep.unanswered_in_outbox()
-            self._unanswered_at = time.monotonic() + UNANSWERED_EVERY_S
+            self._thorough_at = time.monotonic() + THOROUGH_EVERY_S
         if in_orbit or sweep.views:
             _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.views)
         leftovers = Leftovers(self._client, self._lanes, sweep.commit)

@@ -1,4 +1,4 @@
-"""The SQL with which retention finds old rows, and removes those of the outbox and the quarantine."""
+"""The SQL with which retention finds old rows, and removes those of the quarantine."""
 # ruff: noqa: S608 - only constants are formatted
 
 from typing import Final
@@ -7,7 +7,7 @@ from receiver.inbox.access import sql
 from receiver.inbox.schema import TASK_OF_EVENT
 
 OLD_EVENTS: Final = sql(
-    f"SELECT accepted_at, event_id, {TASK_OF_EVENT}, LENGTH(event) FROM receiver_inbox FORCE INDEX (by_time)"
+    f"SELECT accepted_at, event_id, {TASK_OF_EVENT} FROM receiver_inbox FORCE INDEX (by_time)"
     " WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after) AND accepted_at < $before"
     " ORDER BY accepted_at, event_id LIMIT $most"
 )
@@ -24,13 +24,10 @@ WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = 'waiting' AND {_QUEUE} AND created_at < $before LIMIT $most"
 )
-# Without the hints, MySQL may read all rows of a state or of the queue, and wait for the locks of each.
-_REMOVE_KEYS: Final = (
-    f"DELETE /*+ INDEX(receiver_outbox PRIMARY) */ FROM receiver_outbox WHERE operation_key IN ($keys) AND {_QUEUE}"
+DISCARDED_SIZES: Final = sql(
+    "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
+    " WHERE $scope AND delivery_id IN ($ids)"
 )
-REMOVE_SUBMITTED: Final = sql(f"{_REMOVE_KEYS} AND state = 'submitted' AND task_id IN ($task_ids)")
-"""The task's id is compared too, because the key may stand for a newer task by now."""
-REMOVE_GIVEN_UP: Final = sql(f"{_REMOVE_KEYS} AND state = 'discarded' AND due_at < $before")
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"

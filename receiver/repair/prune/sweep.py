@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import defaultdict
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
-from orbit.mysql.transaction import Transaction
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from receiver.inbox import state
@@ -20,10 +20,10 @@ from receiver.outbox.request import NO_QUEUE
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import Quarantine
 from receiver.quarantine.rows import State as EntryState
+from receiver.repair.prune import outbox, tasks
 from receiver.repair.prune import retention_sql as sql
-from receiver.repair.prune import tasks
 from receiver.repair.prune.horizon import settled_until
-from receiver.repair.prune.removal import BATCH, batches
+from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
 from receiver.restore.deliveries import events_in_orbit
 from receiver.restore.gone import Gone
 from receiver.restore.lost_tasks import removed_tasks
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.statement import Parameter
+    from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.quarantine.rows import Entry
     from receiver.repair.prune.removal import Cutoffs
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 PAGE: Final = 500
 OVERLAP: Final = timedelta(minutes=1)
 """A row gets its time before its COMMIT, so the next pass begins this much before the end of the last."""
+LOOK_BACK: Final = timedelta(hours=1)
+"""What has been due for longer than this, and still waits, is only read again by a thorough pass."""
 
 _POSITION: Final = "retention_position"
 _CANNOT_DISCARD: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.PERMISSION_DENIED})
@@ -54,7 +56,6 @@ class _Stored(NamedTuple):
     accepted_at: datetime
     event_id: str
     task_id: bytes
-    size: int
 
 
 async def paced(step: Awaitable[T]) -> T:
@@ -63,6 +64,10 @@ async def paced(step: Awaitable[T]) -> T:
     done = await step
     await asyncio.sleep((time.monotonic() - begun) / 2)
     return done
+
+
+async def _events_of(rows: Rows, task_id: str) -> list[str]:
+    return [one for (one,) in await rows.fetch(sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
 
 
 class Sweep:
@@ -86,13 +91,15 @@ class Sweep:
         self._gone = Gone(client, lanes, settings.scope, settings.subscription_id)
         self._losses_noted = False
         self._outbox = Outbox(lanes, self._queue_id)
+        self._rows = Rows(lanes, {}, state.CALL_S)
         self.views = 0
 
-    async def inbox(self, name: str) -> None:
+    async def inbox(self, name: str, *, thorough: bool) -> None:
         """Remove the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
         Before the cutoff of failed tasks, little stays, so each pass reads all of that. After it, all failed tasks
-        stay, so the pass continues at a stored position.
+        stay, so the pass continues at a stored position. That can be weeks behind, because the earlier runs of a failed
+        task wait for as long as it does.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._events_between(scope, LONG_AGO, cutoffs.failed)
@@ -100,12 +107,16 @@ class Sweep:
             return
         stored = await self._lanes.read(partial(state.read, scope=scope, name=_POSITION), budget_s=state.CALL_S)
         position = parse_time(stored, _POSITION).replace(tzinfo=None) if stored else LONG_AGO
-        held = await self._events_between(scope, max(position, cutoffs.failed), cutoffs.finished)
+        since, recent = max(position, cutoffs.failed), cutoffs.finished - LOOK_BACK
+        if since < recent and not thorough:
+            await self._events_between(scope, recent, cutoffs.finished)
+            return
+        held = await self._events_between(scope, since, cutoffs.finished)
         reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
         await self.commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
 
     async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
-        """Remove what was stored in this period. Return the time of the first event that only waits for Orbit."""
+        """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
         rows = Rows(self._lanes, scope, state.CALL_S)
         held: datetime | None = None
         at, after = since, ""
@@ -121,33 +132,89 @@ class Sweep:
         return held
 
     async def _remove_among(self, rows: Rows, page: Sequence[_Stored]) -> list[_Stored]:
-        """Remove the tasks of these events that are due. Return the due events that Orbit still has."""
+        """Remove the tasks of these events that are due. Return the due events that must wait, as for Orbit."""
         task_ids = {one.event_id: one.task_id.decode(errors="replace") for one in page}
         views = await rows.fetch(sql.VIEWS, task_ids=sorted(set(task_ids.values())))
         staying = {task_id for task_id, ended_as, at, _ in views if not self._cutoffs.is_due(ended_as, at)}
         due = [one for one in page if task_ids[one.event_id] not in staying]
         kept = await self._in_orbit([one.event_id for one in due])
+        gone = [one.event_id for one in due if one.event_id not in kept]
         # A task that needed a review has an earlier event, which an earlier pass had to leave.
         several = {task_id for task_id, _, _, events in views if events > 1}
-        for event_ids in batches((one.event_id, one.size) for one in due if one.event_id not in kept):
-            for task_id in several.intersection(task_ids[one] for one in event_ids):
-                event_ids += [one for (one,) in await rows.fetch(sql.EVENTS_OF_TASK, task_id=task_id, most=BATCH)]
-            self.views += await self._change(partial(self._remove_tasks, rows.scope, sorted(set(event_ids))))
-        return [one for one in due if one.event_id in kept]
+        for task_id in several.intersection(task_ids[one] for one in gone):
+            gone += await _events_of(rows, task_id)
+        left = await self._remove_histories(rows, await self._with_originals(rows, gone))
+        waiting = [one for one in due if one.event_id in kept or task_ids[one.event_id] in left]
+        # Orbit keeps an open review however much else it removes, and each pass reads such old events anyway.
+        reviews = {task_id for task_id, ended_as, _, _ in views if ended_as == "NEEDS_REVIEW"}
+        return [one for one in waiting if task_ids[one.event_id] not in reviews]
 
-    async def _remove_tasks(self, scope: Mapping[str, str], event_ids: list[str], tx: Transaction) -> int:
-        removal, _, keys = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
-        await tasks.delete(tx, scope, removal, has_quarantine=True)
+    async def _with_originals(self, rows: Rows, event_ids: list[str]) -> dict[str, list[tasks.Described]]:
+        """Return these events by task, and those of the tasks that they repeat, if Orbit has removed them too.
+
+        So a failure or a review goes with its retry, although it would not be due by itself.
+        """
+        found: dict[str, list[tasks.Described]] = defaultdict(list)
+        while events := await tasks.describe(rows, event_ids, has_quarantine=True):
+            for event in events:
+                found[event.task_id].append(event)
+            event_ids = []
+            for original in {one.retry_of for one in events if one.retry_of}.difference(found):
+                own = await _events_of(rows, original)
+                if not await self._in_orbit(own):
+                    event_ids += own
+        return dict(found)
+
+    async def _remove_histories(self, rows: Rows, events: Mapping[str, Sequence[tasks.Described]]) -> set[str]:
+        """Remove these tasks, given with their events, each before its retries. Return those that are left."""
+        retry_of = {task_id: one.retry_of for task_id, own in events.items() for one in own if one.retry_of}
+        keys = {task_id: one.key for task_id, own in events.items() for one in own if one.key}
+        request_sizes = await outbox.sizes(rows, keys.values())
+        sizes = (
+            (task_id, sum(one.size for one in events[task_id]) + request_sizes[keys.get(task_id, "")])
+            for task_id in originals_first(events, retry_of)
+            if task_id in events
+        )
+        left: set[str] = set()
+        for task_ids in batches(sizes):
+            event_ids = sorted(one.event_id for task_id in task_ids for one in events[task_id])
+            removed, staying = await self._change(
+                partial(self._remove_tasks, rows.scope, task_ids, event_ids, retry_of)
+            )
+            self.views += removed
+            left |= staying
+        return left
+
+    async def _remove_tasks(
+        self,
+        scope: Mapping[str, str],
+        task_ids: list[str],
+        event_ids: list[str],
+        retry_of: Mapping[str, str],
+        tx: Transaction,
+    ) -> tuple[int, set[str]]:
+        """Return the number of removed views, and the tasks that stay."""
+        locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
         # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
-        await self._remove_submitted(keys, removal.views, tx)
-        return len(removal.views)
+        sent = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
+        related = [*task_ids, *(retry_of[one] for one in task_ids if one in retry_of)]
+        with_view = {row[0] for row in await tx.fetch(sql.VIEWS, {**scope, "task_ids": related})}
+        staying = with_their_retries(with_view.difference(locked.removal.views) | sent.busy, task_ids, retry_of)
+        removal = locked.without(staying)
+        await tasks.delete(tx, scope, removal, has_quarantine=True)
+        await outbox.delete(tx, [one for one in sent.locked if one.task_id not in staying])
+        return len(removal.views), staying
 
     async def quarantine(self, name: str) -> None:
         """Remove discarded events with their outbox rows. They count as failed, whatever state they have in Orbit."""
         scope = {**self._scope, "consumer_name": name}
         async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH):
             kept = await self._in_orbit([one.event_id for one in page if one.event_id])
-            if entries := [one for one in page if one.event_id not in kept]:
+            gone = [one for one in page if one.event_id not in kept]
+            rows = Rows(self._lanes, scope, state.CALL_S)
+            sizes = dict(await rows.fetch(sql.DISCARDED_SIZES, ids=[one.delivery_id for one in gone]))
+            request_sizes = await outbox.sizes(rows, [one.key for one in gone if one.key])
+            for entries in batches((one, sizes.get(one.delivery_id, 0) + request_sizes[one.key or ""]) for one in gone):
                 await paced(self._change(partial(self._remove_discarded, scope, entries)))
             for entry in page:
                 if entry.event_id in kept and entry.state is EntryState.DISCARDED:
@@ -162,29 +229,25 @@ class Sweep:
                 raise
 
     async def _remove_discarded(self, scope: Mapping[str, str], entries: Sequence[Entry], tx: Transaction) -> None:
-        await tx.execute(sql.REMOVE_DISCARDED, {**scope, "ids": [one.delivery_id for one in entries]})
         keys, task_ids = [one.key for one in entries if one.key], [one.task_id for one in entries if one.task_id]
-        await self._remove_submitted(keys, task_ids, tx)
+        sent = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
+        if ids := [one.delivery_id for one in entries if one.task_id not in sent.busy]:
+            await tx.execute(sql.REMOVE_DISCARDED, {**scope, "ids": ids})
+        await outbox.delete(tx, [one for one in sent.locked if one.task_id not in sent.busy])
 
     async def given_up_in_outbox(self) -> None:
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(State.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
-            keys = [one.key for one in page]
-            values: dict[str, Parameter] = {"queue_id": self._queue_id, "before": before, "keys": keys}
-            remove = partial(Transaction.execute, statement=sql.REMOVE_GIVEN_UP, parameters=values)
-            await paced(self.commit(remove))
+            for entries in await outbox.in_batches(self._rows, page):
+                await paced(self.commit(partial(outbox.remove, entries)))
 
     async def unanswered_in_outbox(self) -> None:
         """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit."""
         async for page in self._outbox.unanswered(before=self._cutoffs.failed):
-            if entries := await removed_tasks(self._client, page, self._gone.removed_until):
-                keys, task_ids = [one.key for one in entries], [one.task_id or "" for one in entries]
-                await paced(self._change(partial(self._remove_submitted, keys, task_ids)))
-
-    async def _remove_submitted(self, keys: list[str], task_ids: list[str], tx: Transaction) -> None:
-        if keys and task_ids:
-            await tx.execute(sql.REMOVE_SUBMITTED, {"queue_id": self._queue_id, "keys": keys, "task_ids": task_ids})
+            removed = await removed_tasks(self._client, page, self._gone.removed_until)
+            for entries in await outbox.in_batches(self._rows, removed):
+                await paced(self._change(partial(outbox.remove, entries)))
 
     async def _removed_until(self) -> datetime:
         until = await self._gone.removed_until()

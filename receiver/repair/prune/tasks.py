@@ -1,7 +1,9 @@
 """Remove the rows of old tasks from the inbox and the views, in the caller's transaction."""
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -9,14 +11,31 @@ import msgspec
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.inbox import event_sql, view_sql
+from receiver.inbox.access import sql
+from receiver.inbox.schema import TASK_OF_EVENT
 from receiver.quarantine import rows as quarantine
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
+    from receiver.inbox.access import Rows
+
+_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
+_DESCRIBE: Final = sql(
+    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'), LENGTH(event)"
+    " FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope AND event_id IN ($event_ids)"
+)
+_VIEW_SIZES: Final = sql(
+    "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE $scope AND task_id IN ($task_ids)"
+)
+_REFUSED_SIZES: Final = sql(
+    "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
+    " WHERE $scope AND event_id IN ($event_ids)"
+)
 
 
 class _About(msgspec.Struct):
@@ -28,12 +47,46 @@ class _About(msgspec.Struct):
 _about: Final = msgspec.json.Decoder(_About)
 
 
+class Described(NamedTuple):
+    """A stored event. `size` has the bytes that go with it: its own, and those of its view and in the quarantine."""
+
+    event_id: str
+    task_id: str
+    key: str | None
+    retry_of: str | None
+    size: int
+
+
 class Locked(NamedTuple):
     """The rows that can go, with the `occurred_at` of the newest event among them, and the keys of the views' tasks."""
 
     removal: Removal
     newest: datetime | None
     keys: list[str]
+    task_of_event: dict[str, str]
+
+    def without(self, task_ids: Collection[str]) -> Removal:
+        """Return the rows that can go if these tasks stay."""
+        return Removal(
+            events=[one for one in self.removal.events if self.task_of_event[one] not in task_ids],
+            views=[one for one in self.removal.views if one not in task_ids],
+            counts={one: count for one, count in self.removal.counts.items() if one not in task_ids},
+        )
+
+
+async def describe(rows: Rows, event_ids: list[str], *, has_quarantine: bool) -> list[Described]:
+    """Return those of these events that are stored. Raises NotCommitted. Safe to cancel."""
+    found = [
+        Described(event_id, task_id.decode(errors="replace"), *rest)
+        for event_id, task_id, *rest in await rows.fetch(_DESCRIBE, event_ids=event_ids)
+    ]
+    others = await rows.fetch(_VIEW_SIZES, task_ids=[one.task_id for one in found])
+    if has_quarantine:
+        others += await rows.fetch(_REFUSED_SIZES, event_ids=event_ids)
+    more: Counter[str] = Counter()
+    for event_id, size in others:
+        more[event_id] += size or 0
+    return [one._replace(size=one.size + more[one.event_id]) for one in found]
 
 
 async def lock_removable(
@@ -41,7 +94,8 @@ async def lock_removable(
 ) -> Locked:
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
-    A task stays while a refused event of it waits for a person, who must compare that event with the stored ones.
+    A task stays while a refused event of it waits for a person, who must compare that event with the stored ones. It
+    also stays for now if somebody else has locked its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
     contested = {one for row in refused for one in row[2:]}
@@ -60,7 +114,8 @@ async def lock_removable(
     rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys)}) if keys else []
     removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
     newest = max((times[one] for one in removal.events), default=None)
-    return Locked(removal, newest, [key for task_id in removal.views if (key := keys[task_id])])
+    keys_of_views = [key for task_id in removal.views if (key := keys[task_id])]
+    return Locked(removal, newest, keys_of_views, {one.event_id: one.task_id for one in events})
 
 
 async def delete(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
@@ -76,4 +131,4 @@ async def delete(tx: Transaction, scope: Mapping[str, str], removal: Removal, *,
         if has_quarantine:
             await tx.execute(quarantine.FORGET, {**scope, "ids": removal.events})
     if removal.views:
-        await tx.execute(view_sql.REMOVE, {**scope, "task_ids": removal.views})
+        await tx.together(*((view_sql.REMOVE, {**scope, "task_id": one}) for one in removal.views))

@@ -1,6 +1,7 @@
 """A Celery app for tests of retention. Its tasks end in every way, and leave no argument in a table of their own."""
 
 from functools import partial
+from pathlib import Path
 
 from celery import Celery
 
@@ -24,6 +25,14 @@ def again(self, text):
     if not self.request.retries:
         raise self.retry()
     return text
+
+
+@task(name="forgetful.fragile", bind=True, default_retry_delay=0)
+def fragile(self, repaired):
+    """Each call retries itself once, and then fails unless the file `repaired` exists."""
+    if not self.request.retries:
+        raise self.retry()
+    return Path(repaired).read_text()
 
 
 @task(name="forgetful.once", exactly_once=True)

@@ -2,12 +2,15 @@
 
 import asyncio
 import importlib
+import os
 import signal
+import subprocess
 import sys
 from contextlib import suppress
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import jobs
 from tests.support.receiver.commands import ran
@@ -116,6 +119,29 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
     assert {name for name, size in sizes[1].items() if size > allowed.get(name, 0)} <= BY_PERIOD, sizes
     assert sorted(int(number) for number, _ in await embedded.notes()) == list(range(load.sent))
     assert [line for line in log if line["message"] in ALARMS] == []
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("load")
+async def test_a_chain_that_was_retried_with_success_cannot_be_retried_again(embedded, tmp_path):
+    forgetful, repaired = sys.modules[MODULE], tmp_path / "repaired"
+    chain = forgetful.fragile.s(str(repaired)).set(task_id="first") | forgetful.once.s(1)
+
+    async def retry():
+        command = [sys.executable, ROOT / "cmd" / "orbit", "task", "retry", "first"]
+        variables = {"PATH": os.environ["PATH"], **embedded.variables}
+        return await asyncio.to_thread(subprocess.run, command, env=variables, capture_output=True, text=True)
+
+    async with embedded.working(app=CELERY, RECEIVER_RETENTION="1s,failed=1h"):
+        await asyncio.to_thread(chain.delay)
+        await eventually(lambda: embedded.sql("SELECT 1 FROM receiver_task_views WHERE state = 'FAILED'"))
+        repaired.write_text("repaired")
+        assert (await retry()).returncode == 0
+        await eventually(embedded.notes)
+        of_tasks = {"orbit_tasks", "receiver_inbox", "receiver_task_views", "receiver_outbox"}
+        await eventually(lambda: counts(embedded), of_tasks.isdisjoint)
+        assert "there is no task first" in (await retry()).stderr
+    assert await embedded.notes() == [("1", "")]
 
 
 @pytest.mark.long

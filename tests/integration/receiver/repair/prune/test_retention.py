@@ -9,11 +9,12 @@ from msgspec import Raw
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
+from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
 from receiver.inbox.access import Rows
 from receiver.inbox.retention import Retention
 from receiver.repair import RepairRefused
-from receiver.repair.prune import horizon, retention_sql, sweep
+from receiver.repair.prune import horizon, removal, retention_sql, sweep
 from receiver.repair.prune.needs import lacks
 from receiver.repair.prune.retention import Remover
 from receiver.restore.fence import Fence
@@ -21,10 +22,12 @@ from receiver.restore.loss import LossCheck
 from receiver.settings import load_consume
 from receiver.setup.subscribe import located
 from tests.support.database import admin
+from tests.support.database.binlog import transaction_sizes
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
 from tests.support.receiver import jobs
 from tests.support.receiver.commands import ran
+from tests.support.receiver.library import engine_of
 from tests.support.receiver.notes_shop import shop  # noqa: F401 - a fixture
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
 
@@ -72,6 +75,17 @@ class Site:
     async def task_id(self, key):
         return (await self.client.find_tasks(key)).tasks[0].task_id
 
+    async def retry(self, task_id, end):
+        """Retry a task as a person does, and let the retry end in another way. Return its id."""
+        await self.in_orbit("UPDATE tasks SET payload = %s WHERE task_id = %s", f'["{end}"]', task_id)
+        retry = (await self.client.retry_task(new_id(), task_id)).task.task_id
+        await eventually(self.views, lambda views: retry in views)
+        await self.acknowledged()
+        return retry
+
+    async def views(self):
+        return {row["task_id"] for row in await self.shop.sql("SELECT task_id FROM receiver_task_views")}
+
     async def assert_no_loss(self):
         check = LossCheck(self.client, self.lanes, self.settings.scope, self.settings.subscription_id)
         assert (await check.missing(), await check.gone.find()) == ([], [])
@@ -105,6 +119,21 @@ async def site(variables, shop, platform_dsn):  # noqa: F811
             yield Site(variables, settings, client, lanes, shop, platform_dsn)
 
 
+@pytest.fixture
+def events_read(monkeypatch):
+    """The old events that passes read. A pass begins exactly where the last one has ended."""
+    fetch, read = Rows.fetch, []
+
+    async def counting(self, statement, **given):
+        rows = await fetch(self, statement, **given)
+        read.extend(rows if statement is retention_sql.OLD_EVENTS else ())
+        return rows
+
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    monkeypatch.setattr(Rows, "fetch", counting)
+    return read
+
+
 async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site, monkeypatch):
     monkeypatch.setattr(sweep, "PAGE", 1)
     await site.run(review="raise", failed="fail", a="ok", b="ok")
@@ -119,6 +148,58 @@ async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site,
 
     await site.run(a="ok")
     assert [key for key, _ in await site.shop.notes()].count("a") == 2, "the key was free again"
+
+
+async def test_a_failure_and_a_review_go_with_their_successful_retry(site, monkeypatch):
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    await site.run(mended="fail", broken="raise")
+    await site.remove(ONLY_FAILED)  # later passes begin after these events
+    await site.retry(await site.retry(await site.task_id("mended"), "raise"), "ok")
+    review = await site.task_id("broken")
+    failed_again = await site.retry(review, "fail")
+
+    await site.remove(ONLY_FAILED)
+    assert (await site.keys(), await site.views()) == (everywhere("broken"), {review, failed_again})
+    await site.remove(NOTHING)
+    assert await site.keys() == everywhere()
+    await site.assert_no_loss()
+
+
+async def test_a_history_whose_row_the_application_has_locked_stays_until_the_next_pass(site, receiver, monkeypatch):
+    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+    monkeypatch.setattr(removal, "BATCH", 1)
+    await site.run(a="ok", known="fail", z="ok")
+    failed = await site.task_id("known")
+    retry = await site.retry(failed, "ok")
+
+    application = await asyncio.to_thread(engine_of(receiver.dsns.run).connect)
+    try:
+        await asyncio.to_thread(application.execute, jobs.moody.statement(["fail"], key="known"))
+        await site.remove(ONLY_FAILED)
+    finally:
+        await asyncio.to_thread(application.close)
+    assert (await site.keys(), await site.views()) == (everywhere("known") | {"orbit": set()}, {failed, retry})
+
+    await site.remove(ONLY_FAILED)
+    assert await site.keys() == everywhere()
+
+
+@pytest.mark.long
+async def test_large_rows_are_removed_in_small_transactions(site, receiver):
+    await site.run(**{f"large-{number}": "ok" for number in range(8)}, other="fail")
+    await site.shop.sql("UPDATE receiver_task_views SET result = JSON_QUOTE(REPEAT('r', 250000))")
+    await site.shop.sql("UPDATE receiver_outbox SET request = REPEAT('p', 450000), request_bytes = 450000")
+    await site.shop.sql(
+        "INSERT INTO receiver_quarantine (consumer_name, queue_id, delivery_id, reason, detail, event, event_sha256,"
+        " times_seen, first_seen_at, last_seen_at, discarded_at) SELECT consumer_name, queue_id, task_id, 'invalid',"
+        " '', result, '', 1, created_at, created_at, created_at FROM receiver_task_views"
+    )
+
+    async with transaction_sizes(receiver.dsns.admin) as sizes:
+        await site.remove(NOTHING)
+    assert await site.keys() == everywhere()
+    assert sum(sizes) > 9 * 950_000
+    assert max(sizes) < 1.1 * removal.BATCH_BYTES
 
 
 @pytest.mark.long
@@ -175,20 +256,29 @@ async def test_a_discarded_result_counts_as_failed_also_if_orbit_was_not_told(si
 
 
 @pytest.mark.long
-async def test_a_pass_does_not_read_the_failed_tasks_again(site, monkeypatch):
-    monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
+async def test_a_pass_does_not_read_the_failed_tasks_again(site, events_read):
     await site.run(**{f"failed-{number}": "fail" for number in range(20)})
-    fetch, read = Rows.fetch, []
-
-    async def counting(self, statement, **given):
-        rows = await fetch(self, statement, **given)
-        read.extend(rows if statement is retention_sql.OLD_EVENTS else ())
-        return rows
-
-    monkeypatch.setattr(Rows, "fetch", counting)
     for _ in range(3):
         await site.remove(ONLY_FAILED)  # each time as a new worker
-    assert len(read) == 20
+    assert len(events_read) == 20
+
+
+@pytest.mark.long
+async def test_what_waits_for_its_history_is_only_read_again_by_a_thorough_pass(site, events_read, monkeypatch):
+    monkeypatch.setattr(sweep, "LOOK_BACK", timedelta(0))
+    await site.run(first="fail")
+    first = await site.task_id("first")
+    await site.retry(first, "ok")
+    failed = await site.retry(first, "fail")
+
+    remover = Remover(site.client, site.lanes, site.settings, Fence(site.settings).check)
+    for _ in range(3):
+        await remover.run_once(ONLY_FAILED)
+    assert (len(events_read), len(await site.views())) == (3, 3)
+
+    await site.retry(failed, "ok")
+    await site.remove(ONLY_FAILED)
+    assert await site.keys() == everywhere()
 
 
 @pytest.mark.long
