@@ -62,6 +62,9 @@ def commit(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
 
 def fetch_alone(query: str, values: Mapping[str, Any], failure: type[Exception]) -> list[tuple[Any, ...]]:
     """Return the rows of a query, read on a connection of our own. Raises `failure` after an error of the database."""
+    if _on_loop():
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(fetch_alone, query, values, failure).result()
     try:
         return insert_alone(_database(), _connect, partial(fetch_on, query, values), _LOST)
     except Error as error:
