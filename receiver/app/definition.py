@@ -97,6 +97,7 @@ class App(Router, WorkerRunner):
         self._queues: tuple[str, ...] | None = None
         self._queue_of: dict[Capability, str | None] = {}
         self._registry.wanted = self._takes
+        self._registry.group_of = self._group_of
         self._bodies: dict[tuple[str | None, str], Function] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
@@ -147,6 +148,10 @@ class App(Router, WorkerRunner):
     def _takes(self, capability: Capability) -> bool:
         name = self._queue_of.get(capability, DEFAULT_QUEUE)
         return self._queues is None or name is None or name in self._queues
+
+    def _group_of(self, capability: Capability) -> str | None:
+        """Celery's queues take turns. All other tasks have one order, because their `queue_name` only picks workers."""
+        return self._queue_of.get(capability) if capability.payload_version == exactly_once.CELERY else None
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:

@@ -133,7 +133,8 @@ class Welcome:
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
     first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
-    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` says the same of that member.
+    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` says the same of that member, and
+    `groups` of `Capacity.groups`.
     """
 
     instance_id: str
@@ -146,6 +147,7 @@ class Welcome:
     sequence: int | None = None
     retry_after: bool = False
     start_next: bool = False
+    groups: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -154,7 +156,7 @@ class Welcome:
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
         members = read_object(
-            body, path, required, frozenset({"sequence", "retry_after", "start_next"}), lenient=lenient
+            body, path, required, frozenset({"sequence", "retry_after", "start_next", "groups"}), lenient=lenient
         )
         sequence = members.get("sequence")
         return cls(
@@ -168,6 +170,7 @@ class Welcome:
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
             retry_after=read_flag(members.get("retry_after", False), f"{path}.retry_after"),
             start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
+            groups=read_flag(members.get("groups", False), f"{path}.groups"),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -187,6 +190,8 @@ class Welcome:
             body["retry_after"] = True
         if self.start_next:
             body["start_next"] = True
+        if self.groups:
+            body["groups"] = True
         return body
 
 
@@ -195,27 +200,43 @@ class Capacity:
     """The maximum number of tasks that the worker holds in total. It renews the session, but no lease.
 
     With zero, the worker gets no new tasks, but keeps those that it has. `drain` means that it will never want new
-    tasks again, and cannot be undone. All three members are required, so that a missing member cannot be mistaken for
-    zero.
+    tasks again, and cannot be undone. These members are required, so that a missing one cannot be mistaken for zero.
+
+    `groups` has a number for each capability of the hello. Those with the same number are a group, and the groups take
+    turns. It is here, and not in the hello, because only the welcome tells whether the node accepts it.
     """
 
     sequence: int
     capacity: int
     drain: bool
+    groups: tuple[int, ...] = ()
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"sequence", "capacity", "drain"}), lenient=lenient)
+        members = read_object(
+            body, path, frozenset({"sequence", "capacity", "drain"}), frozenset({"groups"}), lenient=lenient
+        )
+        groups: tuple[int, ...] = ()
+        if "groups" in members:
+            groups = read_list(members["groups"], f"{path}.groups", _read_group, most=CAPABILITIES_MAX)
         return cls(
             sequence=parse_counter(members["sequence"], f"{path}.sequence"),
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             drain=read_flag(members["drain"], f"{path}.drain"),
+            groups=groups,
         )
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"sequence": str(self.sequence), "capacity": self.capacity, "drain": self.drain}
+        body: dict[str, Any] = {"sequence": str(self.sequence), "capacity": self.capacity, "drain": self.drain}
+        if self.groups:
+            body["groups"] = list(self.groups)
+        return body
+
+
+def _read_group(value: object, path: str) -> int:
+    return as_int(value, path, 0, CAPABILITIES_MAX - 1)
 
 
 def _check_welcome(hello: Hello, welcome: Welcome) -> None:

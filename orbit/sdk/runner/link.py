@@ -103,9 +103,11 @@ class Link:
         timing: Timing,
         vitals: Vitals,
         has_new_token: Callable[[], bool],
+        groups: tuple[int, ...] = (),
     ) -> None:
         """`changes` belongs to the holder. After each change, the link reads its capacity and attempts again."""
         self._dial = dial
+        self._groups = groups
         self._has_new_token = has_new_token
         self._holder = holder
         self._limits = limits
@@ -319,9 +321,10 @@ class Link:
 
     async def _announce(self, connection: WorkerConnection, sequence: int, now: tuple[int, bool]) -> None:
         message_id, failures = new_id(), 0
+        groups = self._groups if sequence == 1 else ()
         while True:
             try:
-                await connection.capacity(message_id, sequence=sequence, capacity=now[0], drain=now[1])
+                await connection.capacity(message_id, sequence=sequence, capacity=now[0], drain=now[1], groups=groups)
             except WorkerError as error:
                 # If the platform cannot reach its database, the session and the running handlers continue.
                 if after(Asked.RENEW, error) is not Then.UNSURE:

@@ -10,7 +10,7 @@ from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.sdk.errors import InvalidConfiguration
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable, Sequence
 
     from orbit.protocol.limits import Limits
     from orbit.protocol.worker.frames import Capability
@@ -28,6 +28,8 @@ class Registry:
         self.in_use = False
         self.wanted: Callable[[Capability], bool] = lambda _: True
         """Which of the handlers this process takes tasks for."""
+        self.group_of: Callable[[Capability], Hashable] = lambda _: None
+        """The group of a handler. The tasks of different groups take turns."""
         self.set_concurrency(concurrency)
         self.processes = False
         self.max_tasks_per_child: int | None = None
@@ -42,6 +44,12 @@ class Registry:
     def offered(self) -> dict[Capability, RegisteredHandler]:
         """The handlers that a worker declares to Orbit."""
         return {capability: one for capability, one in self.handlers.items() if self.wanted(capability)}
+
+    def groups(self, capabilities: Sequence[Capability]) -> tuple[int, ...]:
+        """Return the number of each capability's group, or nothing if all are in one."""
+        numbers: dict[Hashable, int] = {}
+        groups = tuple(numbers.setdefault(self.group_of(one), len(numbers)) for one in capabilities)
+        return groups if len(numbers) > 1 else ()
 
     def set_concurrency(self, most: int) -> None:
         """Raises InvalidConfiguration."""

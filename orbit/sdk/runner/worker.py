@@ -143,6 +143,7 @@ class Worker:
             timing=registry.timing or Timing(),
             vitals=self.vitals,
             has_new_token=client.has_new_token,
+            groups=registry.groups(registration.capabilities),
         )
         attempts.use(link, client.cancel_task, registry.gate)
         separate_children()

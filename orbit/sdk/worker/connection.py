@@ -177,14 +177,20 @@ class WorkerConnection:
         await self._conversation.close()
         await asyncio.wait([self._reader])
 
-    async def capacity(self, message_id: str, *, sequence: int, capacity: int, drain: bool) -> Welcome:
+    async def capacity(
+        self, message_id: str, *, sequence: int, capacity: int, drain: bool, groups: Iterable[int] = ()
+    ) -> Welcome:
         """Announce the maximum number of tasks that this worker holds, and renew the session for 45 seconds.
 
         This does not renew any lease. `sequence` starts at 1 on each connection and grows. The same one can be repeated
         with the same content. Tasks are assigned after the first answer. With zero, the worker gets no new tasks, but
         keeps those that it has. `drain` cannot be undone, not even on a new connection (STATE_CONFLICT).
+
+        With sequence 1, `groups` can have a number for each of the registration's capabilities. These groups then take
+        turns. They are left out for an older node, which has one order for all tasks.
         """
-        body = Capacity(sequence=sequence, capacity=capacity, drain=drain)
+        groups = tuple(groups) if self.welcome.groups else ()
+        body = Capacity(sequence=sequence, capacity=capacity, drain=drain, groups=groups)
         welcome: Welcome = await self._ask("worker.capacity", body, message_id)
         return welcome
 

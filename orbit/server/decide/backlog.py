@@ -7,12 +7,16 @@ a worker with 200 capabilities 200 times as much as a worker with one. Two thing
   would overflow this page are looked up one by one, and those of other workers are left out. Every plan covers all
   capabilities, so an outdated one only costs time.
 - `Shortlist`: one search finds the tasks for several claims. A task that arrives later comes after all of these, unless
-  it has a higher priority. The list is only a hint, because a claim checks each task again when it locks it.
+  it has a higher priority, or its group has no task in the list. The list is only a hint, because a claim checks each
+  task again when it locks it.
+
+A worker can divide its capabilities into groups, such as Celery's queues, which then take `Turns`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections import deque
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
@@ -38,11 +42,47 @@ class Candidate(NamedTuple):
     available_at: datetime
     task_id: str
     key: str | None = None
+    priority: int = 0
+    group: int = 0
 
 
 def in_order(tasks: Iterable[Candidate]) -> list[Candidate]:
-    """Sort tasks in the order of dispatch."""
+    """Sort tasks in the order of dispatch within a group."""
     return sorted(tasks, key=lambda one: (-one.rank, one.available_at, one.task_id))
+
+
+class Turns:
+    """The order between groups. Each offers its first task, and the one that was served longest ago goes next.
+
+    A group is passed over while another offers a priority above the rank of its own task. What the other task has
+    gained by waiting does not count, because an old backlog would then hold up all groups again.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._last: dict[int, int] = {}
+        """The number of each group's last turn."""
+
+    def served(self, group: int) -> None:
+        """Note that a task of this group was assigned."""
+        self._count += 1
+        self._last[group] = self._count
+
+    def first(self, tasks: Iterable[Candidate], count: int) -> list[Candidate]:
+        """Return the `count` tasks that come next, in order."""
+        waiting: dict[int, deque[Candidate]] = {}
+        for one in in_order(tasks):
+            waiting.setdefault(one.group, deque()).append(one)
+        # Among groups that were never served, the first task decides, because the sort is stable.
+        rota = [waiting[group] for group in sorted(waiting, key=lambda group: self._last.get(group, 0))]
+        chosen: list[Candidate] = []
+        while rota and len(chosen) < count:
+            highest = max(group[0].priority for group in rota)
+            group = rota.pop(next(place for place, group in enumerate(rota) if group[0].rank >= highest))
+            chosen.append(group.popleft())
+            if group:
+                rota.append(group)
+        return chosen
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +109,8 @@ class Shortlist:
         self.searched_at = 0.0
         self._tasks: dict[str, Candidate] = {}
         self._used = 0
-        self._accepted_at: dict[int, float] = {}
+        self._accepted_at: dict[tuple[int, int], float] = {}
+        """When the last new task was accepted, by group and priority."""
 
     @property
     def next_size(self) -> int:
@@ -86,13 +127,14 @@ class Shortlist:
         """Return the tasks that still come first, or none if the search is too old."""
         if self.searched_at <= searched_after:
             return []
-        unseen = [priority for priority, at in self._accepted_at.items() if at >= self.searched_at]
-        highest = max(unseen, default=0)
-        return [one for one in self._tasks.values() if one.rank >= highest]
+        unseen = [new for new, at in self._accepted_at.items() if at >= self.searched_at]
+        highest = max((priority for _, priority in unseen), default=0)
+        tasks = [one for one in self._tasks.values() if one.rank >= highest]
+        return tasks if {group for group, _ in unseen} <= {one.group for one in tasks} else []
 
-    def accepted(self, priority: int, now: float) -> None:
-        """Let a new task overtake those of a lower rank, also those of a search that is still running."""
-        self._accepted_at[priority] = now
+    def accepted(self, group: int, priority: int, now: float) -> None:
+        """Let a new task overtake where it may, also the tasks of a search that is still running."""
+        self._accepted_at[group, priority] = now
 
     def remove(self, task_ids: Iterable[str]) -> None:
         """Forget tasks that a claim takes, on this node or on another."""
@@ -106,10 +148,15 @@ class Shortlist:
 
 
 class Backlog:
-    """Shared by the sessions of one node that have the same queue and capabilities. Times are the caller's."""
+    """Shared by the sessions of one node that have the same queue, capabilities and groups.
 
-    def __init__(self, capabilities: Iterable[Capability]) -> None:
+    Times are the caller's.
+    """
+
+    def __init__(self, capabilities: Iterable[Capability], groups: Sequence[int] = ()) -> None:
         self.capabilities = {(one.handler, one.handler_version, one.payload_version): one for one in capabilities}
+        self.groups = dict(zip(self.capabilities, groups or [0] * len(self.capabilities), strict=True))
+        self.turns = Turns()
         self.shortlist = Shortlist()
         self.plan = plan_of(self.capabilities, (), ())
         self._foreign: set[str] = set()

@@ -64,7 +64,7 @@ _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, availabl
 # one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
 HEADS: Final = Statement(
     f"""
-    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key
+    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key, due.priority
       FROM {_ABLE}
       CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
       CROSS JOIN LATERAL (

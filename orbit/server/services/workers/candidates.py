@@ -67,8 +67,11 @@ async def look(platform: Platform, session: Session, count: int, wanted: int) ->
             if keys:
                 # The pages need not have the first task of a key.
                 heads = {"capabilities": claim_sql.heads_text(capability, keys), "queue_id": session.queue_id}
-                tasks += map(Candidate._make, await tx.fetch(claim_sql.HEADS, heads))
-        task_ids = [one.task_id for one in _one_for_each_key(tasks)[:count]]
+                group = session.backlog.groups[
+                    capability.handler, capability.handler_version, capability.payload_version
+                ]
+                tasks += [Candidate._make((*row, group)) for row in await tx.fetch(claim_sql.HEADS, heads)]
+        task_ids = [one.task_id for one in session.backlog.turns.first(_one_for_each_key(tasks), count)]
         if not task_ids and all(walk.laps.get(one) for one in keyed):
             whole = True
             walk.after.clear()

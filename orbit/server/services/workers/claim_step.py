@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.frames import Capability
     from orbit.protocol.worker.next_task import NextTask
-    from orbit.server.decide.backlog import Backlog, Shortlist
+    from orbit.server.decide.backlog import Backlog, Kind, Shortlist
     from orbit.server.handoff import Waiter
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
@@ -139,15 +139,20 @@ async def _lease_and_start(
 ) -> list[Assignment]:
     """Start the first tasks for the claim's reports, and return the assignments of the others."""
     assigned = []
-    reports = iter(claim.reports)
+    reports, backlog = iter(claim.reports), claim.session.backlog
     for row, permit in permitted:
         leased = await lease(ledger, platform, claim.session, row, permit)
+        backlog.turns.served(backlog.groups[_kind(row)])
         report_id = next(reports, None)
         if report_id and (started := await next_tasks.start(ledger, platform.limits, claim.session, leased, report_id)):
             claim.started[report_id] = started
         else:
             assigned.append(leased.assignment)
     return assigned
+
+
+def _kind(task: TaskRow) -> Kind:
+    return task["handler"], task["handler_version"], task["payload_version"]
 
 
 def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
@@ -181,17 +186,17 @@ async def hand_off(
 
 
 def announce(platform: Platform, tx: Transaction, queue_id: str, rows: Sequence[TaskRow]) -> None:
-    """Tell this node's shortlists about new tasks that may overtake, when other transactions can see them."""
-    urgent = [row for row in rows if row["priority"] and row["available_at"] <= row["created_at"]]
+    """Tell this node's shortlists about new tasks, which may overtake, when other transactions can see them."""
+    lines = {(_kind(row), row["priority"]) for row in rows if row["available_at"] <= row["created_at"]}
 
     def tell(_: Stage) -> None:
         now = asyncio.get_running_loop().time()
         for backlog in platform.backlogs.get(queue_id, {}).values():
-            for row in urgent:
-                if (row["handler"], row["handler_version"], row["payload_version"]) in backlog.capabilities:
-                    backlog.shortlist.accepted(row["priority"], now)
+            for kind, priority in lines:
+                if kind in backlog.groups:
+                    backlog.shortlist.accepted(backlog.groups[kind], priority, now)
 
-    if urgent:
+    if lines:
         tx.when_over(tell)
 
 

@@ -48,9 +48,9 @@ class KeyWalk:
     keys_wait: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Session:
-    """One session of an instance, for one connection."""
+    """One session of an instance, for one connection. Only `backlog` is ever replaced, by the first capacity."""
 
     instance_id: str
     revision: int
@@ -112,9 +112,7 @@ async def register(platform: Platform, caller: Caller, hello: Hello) -> tuple[Se
         concurrency_keys=hello.concurrency_keys,
         cancellation_notifications=hello.cancellation_notifications,
         secret=hello.instance_secret,
-        backlog=platform.backlogs[hello.queue_id].setdefault(
-            (frozenset(hello.capabilities), hello.concurrency_keys), Backlog(hello.capabilities)
-        ),
+        backlog=_shared_backlog(platform, hello),
     )
     return session, _welcome(session, now, _until(platform, now), capacity=0, drain=drain)
 
@@ -123,7 +121,7 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
     """Set the instance's capacity, and renew its session. Safe to repeat and to cancel.
 
     Raises ApiError: SESSION_FENCED, STATE_CONFLICT if a drain is undone, and INVALID_ARGUMENT for more than in the
-    hello. Also raises the errors of `LanePool.run`.
+    hello or for wrong groups. Also raises the errors of `LanePool.run`.
     """
 
     async def work(tx: Transaction) -> datetime:
@@ -148,6 +146,11 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
 
     if capacity.capacity > session.capacity_max:
         raise ApiError(ErrorCode.INVALID_ARGUMENT, "body.capacity: must not exceed the capacity of the hello")
+    if capacity.groups:
+        if capacity.sequence != 1 or len(capacity.groups) != len(session.capabilities):
+            rule = "must have a number for each capability of the hello, and needs the sequence 1"
+            raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.groups: {rule}")
+        session.backlog = _shared_backlog(platform, session, capacity.groups)
     now = await platform.pool.run_again(work, budget_s=platform.limits.transaction_s)
     return _welcome(
         session,
@@ -157,6 +160,13 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
         drain=capacity.drain,
         sequence=capacity.sequence,
     )
+
+
+def _shared_backlog(platform: Platform, worker: Hello | Session, groups: tuple[int, ...] = ()) -> Backlog:
+    """Return the backlog that the node has for all workers like this one."""
+    backlog = Backlog(worker.capabilities, groups)
+    alike = frozenset(backlog.groups.items()), worker.concurrency_keys
+    return platform.backlogs[worker.queue_id].setdefault(alike, backlog)
 
 
 def fenced() -> ApiError:
@@ -238,4 +248,5 @@ def _welcome(
         sequence=sequence,
         retry_after=True,
         start_next=True,
+        groups=True,
     )

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.server.decide.backlog import Candidate, Kind, Line, in_order
+from orbit.server.decide.backlog import Candidate, Kind, Line
 from orbit.server.decide.dispatch import rank_of
 from orbit.server.records import claims as sql
 
@@ -83,18 +83,18 @@ class Search:
         # All ranks are for one moment. Otherwise, a task that is read later could age past an older one.
         now = page[0].now if page else next(iter(survey.values())).now
         tasks = [
-            Candidate(rank_of(row.priority, row.available_at, now), row.available_at, row.task_id)
+            self._candidate((row.kind, row.priority), row.available_at, row.task_id, now)
             for row in page
             if row.key is None
         ]
         size = max(self._count, self._backlog.shortlist.next_size)
         lines = [(kind, priority) for kind, row in survey.items() for priority in row.priorities]
-        tasks += await self._first_of(tx, lines, size, now)
+        tasks = await self._first_of(tx, tasks, lines, size, now)
         keyed: list[Kind] = []
         if self._session.concurrency_keys:
             keyed += [kind for kind, row in survey.items() if row.keys_due]
             keyed += [row.kind for row in page if row.key is not None]
-        return Found(in_order(tasks)[:size], [self._backlog.capabilities[kind] for kind in dict.fromkeys(keyed)])
+        return Found(tasks, [self._backlog.capabilities[kind] for kind in dict.fromkeys(keyed)])
 
     async def _page_and_survey(
         self, tx: Transaction, answers: Sequence[Answer]
@@ -112,21 +112,23 @@ class Search:
             backlog.replan(kind for kind, row in survey.items() if row.priorities or row.keys_due is not None)
         return [row for row in page if row.can_start and row.kind in backlog.capabilities], survey
 
-    async def _first_of(self, tx: Transaction, lines: Sequence[Line], size: int, now: datetime) -> list[Candidate]:
-        """Return the first `size` tasks of these lines.
+    async def _first_of(
+        self, tx: Transaction, known: Sequence[Candidate], lines: Sequence[Line], size: int, now: datetime
+    ) -> list[Candidate]:
+        """Return the first `size` of the `known` tasks and those of these lines.
 
         The lines share a read of about twice as many tasks. If all that a line gave is among the first, it may have
         more of them, and is read again. Few lines can be like that, so their share at least doubles each time.
         """
         read: dict[Line, list[Candidate]] = {}
         depths: dict[Line, int] = {}
-        first: list[Candidate] = []
+        first = self._backlog.turns.first(known, size)
         depth = 0
         while lines:
             depth = min(size, max(2 * depth, 2 * size // len(lines) + 1))
             read |= await self._read(tx, lines, depth, now)
             depths |= dict.fromkeys(lines, depth)
-            first = in_order(chain.from_iterable(read.values()))[:size]
+            first = self._backlog.turns.first(chain(known, *read.values()), size)
             ahead = set(first[: size - 1])
             lines = [line for line, tasks in read.items() if len(tasks) == depths[line] and ahead.issuperset(tasks)]
         return first
@@ -137,6 +139,10 @@ class Search:
         parameters = {"lines": sql.lines_text(lines), "queue_id": self._session.queue_id}
         tasks: dict[Line, list[Candidate]] = {line: [] for line in lines}
         for number, available_at, task_id in await tx.fetch(sql.LINES, {**parameters, "first": depth, "now": now}):
-            kind, priority = lines[number]
-            tasks[kind, priority].append(Candidate(rank_of(priority, available_at, now), available_at, task_id))
+            tasks[lines[number]].append(self._candidate(lines[number], available_at, task_id, now))
         return tasks
+
+    def _candidate(self, line: Line, available_at: datetime, task_id: str, now: datetime) -> Candidate:
+        kind, priority = line
+        rank = rank_of(priority, available_at, now)
+        return Candidate(rank, available_at, task_id, priority=priority, group=self._backlog.groups[kind])

@@ -22,6 +22,30 @@ def priorities():
 
 
 @scenario
+def queues_take_turns():
+    """Imports have numbers from 100, and mails from 200. Which queue begins may differ."""
+    sent = [tasks.process.apply_async([100 + one], queue="bulk") for one in range(30)]
+    sent += [tasks.process.apply_async([200 + one], queue="mail") for one in range(2)]
+    outcome(tasks.echo.delay("has passed the broker after them"))
+    with worker("turns", "bulk,mail", worker_concurrency=1):
+        for result in sent:
+            ran(result)
+    order = [one["number"] for one in noted("process", worker="turns")]
+    return {"first four": sorted(order[:4]), "imports in order": order[4:] == sorted(order[4:])}
+
+
+@scenario
+def priorities_between_queues():
+    sent = [tasks.process.apply_async([one], queue="slow", priority=6) for one in (10, 11, 12)]
+    sent += [tasks.process.apply_async([one], queue="quick", priority=0) for one in (20, 21, 22)]
+    outcome(tasks.echo.delay("has passed the broker after them"))
+    with worker("between", "slow,quick", worker_concurrency=1):
+        for result in sent:
+            ran(result)
+    return {"order": [one["number"] for one in noted("process", worker="between")]}
+
+
+@scenario
 def beat():
     with program("beat", "-m", "celery", "-A", APP, "beat", "--schedule", FOLDER / "schedule"):
         return {"ticks": [[one["word"], one["worker"]] for one in noted("tick", 3)[:3]]}
