@@ -11,7 +11,7 @@ from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
-from receiver.celery import first_sent, writing
+from receiver.celery import first_sent, in_tests, writing
 from receiver.celery.apps import sender_of
 from receiver.celery.control.refused import NotOffered
 from receiver.celery.declared import Declared
@@ -132,6 +132,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     Channel = Channel
     driver_type = driver_name = "orbit"
+    implements = in_tests.Features(virtual.Transport.implements)
     default_connection_params: Final[dict[str, object]] = {}  # or kombu would warn of a missing host
     polling_interval = 0.05
     """The seconds between two looks for replies."""
