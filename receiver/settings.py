@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from orbit.mysql.allowance import Allowance
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.network.loopback import is_loopback
+from orbit.protocol.embedded import CONNECTIONS as NODE_CONNECTIONS
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_name
@@ -26,6 +27,7 @@ from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.handler.router import Router
 from receiver.inbox import names
+from receiver.inbox.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
 from receiver.inbox.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
 from receiver.inbox.retention import EMBEDDED_RETENTION, RETENTION_VARIABLE, Retention, parse_retention
 from receiver.inbox.schema import CONSUMER_NAME_LENGTH
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
 
 PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
 URL_VARIABLE: Final = "ORBIT_URL"
+CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 """No setting of a user: `receiver.embedded.access` adds it to the variables that lead to this process's own node."""
 
@@ -43,9 +46,11 @@ UNNAMED: Final = "the start of your Receiver"
 
 TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
-EMBEDDED_CONNECTIONS: Final = 9
-"""The default limit beside an embedded node, which has seven. With fewer, the relay could not wait for commits."""
-_CONNECTIONS: Final = range(2, 1001)
+EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
+"""The default limit with an embedded node. With fewer than nine of its own, the relay could not wait for commits."""
+FEWEST_CONNECTIONS: Final = 2
+"""A receiver needs one to write and one to read, and so does a node."""
+_CONNECTIONS: Final = range(FEWEST_CONNECTIONS, 1001)
 
 WRONG: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions for wrong settings. The command has not done anything yet."""
@@ -83,9 +88,18 @@ class ConsumeSettings(Settings):
     chosen_retention: Retention | Literal["off"] | None = None
     calls_at_once: int | None = None
     """The concurrency of an app with `exactly_once` bodies, which must hold for these too."""
+    slots: int = 0
+    """How many tasks this process runs at once. Each may open a connection."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
     """The limit on connections that a running receiver's events, page and replays share."""
+    max_connections: int | None = None
+    """The limit that the user has chosen. It includes the connections of an embedded node."""
+
+    @property
+    def node_connections(self) -> int:
+        """The most connections of this process's node."""
+        return share_of_node(self.max_connections) if self.embedded else 0
 
     @property
     def transactions(self) -> int:
@@ -118,16 +132,11 @@ class ConsumeSettings(Settings):
         return self.handler is None if self.auto_replay is None else self.auto_replay
 
 
-def load_dsn(variables: Mapping[str, str]) -> DSN:
-    """Read the DSN of the receiver's database. It must contain a database name."""
-    name, environment = DSN_VARIABLE, Environment(variables)
-    return DSN.parse(environment.secret(name), source=name, again=environment.again(name))
-
-
 def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
     """Read the DSN of the account that may delete rows, or return None if there is none."""
-    text = Environment(variables).optional_secret(PRUNE_DSN_VARIABLE)
-    return None if text is None else DSN.parse(text, source=PRUNE_DSN_VARIABLE)
+    name, environment = PRUNE_DSN_VARIABLE, Environment(variables)
+    text = environment.optional_secret(name)
+    return None if text is None else DSN.parse(text, source=name, again=environment.again(name))
 
 
 def load(variables: Mapping[str, str]) -> Settings:
@@ -156,7 +165,8 @@ def load_consume(variables: Mapping[str, str]) -> ConsumeSettings:
         handler_name=_name_of(handler, variables),
         auto_replay=_auto_replay(variables),
         mistakes=load_mistakes(variables),
-        allowance=_allowance(variables),
+        max_connections=(most := load_max_connections(variables)),
+        allowance=_allowance(most, embedded=settings.embedded),
         chosen_retention=_retention(variables),
     )
 
@@ -193,9 +203,12 @@ def from_arguments(
             handler_name=_name_of(handler, variables),
             auto_replay=_auto_replay(variables),
             mistakes=load_mistakes(variables),
-            allowance=_allowance(variables)
-            if max_connections is None
-            else _at_most(max_connections, "max_connections"),
+            max_connections=(
+                most := load_max_connections(variables)
+                if max_connections is None
+                else _at_most(max_connections, "max_connections")
+            ),
+            allowance=Allowance(most),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
             url=_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
@@ -233,7 +246,7 @@ def wrong(variables: Mapping[str, str]) -> dict[str, str]:
         _subscription_id: "run: receiver init --subscribe",
     }
     found = {}
-    others = (_consumer_name, _handler, wants_details, _auto_replay, load_mistakes, _allowance, _retention)
+    others = (_consumer_name, _handler, wants_details, _auto_replay, load_mistakes, load_max_connections, _retention)
     for read in (*readers, *others):
         try:
             read(variables)
@@ -312,18 +325,32 @@ def _consumer_name(variables: Mapping[str, str]) -> str:
         raise SettingsError("RECEIVER_NAME", error.reason) from None
 
 
-def _allowance(variables: Mapping[str, str]) -> Allowance:
-    name = "RECEIVER_MAX_CONNECTIONS"
-    text = Environment(variables).optional(name)
+def load_max_connections(variables: Mapping[str, str]) -> int | None:
+    """Read RECEIVER_MAX_CONNECTIONS, or return None if it is not set."""
+    text = Environment(variables).optional(CONNECTIONS_VARIABLE)
     if text is None:
-        return Allowance(EMBEDDED_CONNECTIONS if EMBEDDED_VARIABLE in variables else None)
-    return _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, name)
+        return None
+    return _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
 
 
-def _at_most(connections: object, source: str) -> Allowance:
+def share_of_node(most: int | None) -> int:
+    """Return how many of a worker's connections its embedded node gets. No I/O.
+
+    The receiver gets the larger half, because the application's code runs in its transactions.
+    """
+    return max(FEWEST_CONNECTIONS, min(NODE_CONNECTIONS, ((most or EMBEDDED_CONNECTIONS) - 1) // 2))
+
+
+def _allowance(most: int | None, *, embedded: bool) -> Allowance:
+    if not embedded:
+        return Allowance(most)
+    return Allowance(max(FEWEST_CONNECTIONS, (most or EMBEDDED_CONNECTIONS) - share_of_node(most)))
+
+
+def _at_most(connections: object, source: str) -> int:
     if not isinstance(connections, int) or connections not in _CONNECTIONS:
         raise SettingsError(source, f"must be a whole number from {_CONNECTIONS[0]} to {_CONNECTIONS[-1]}")
-    return Allowance(connections)
+    return connections
 
 
 def _subscription_id(variables: Mapping[str, str]) -> str:

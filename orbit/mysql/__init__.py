@@ -8,6 +8,7 @@ statement, rows, literals          statements that are compiled once and sent as
 errors                             what an error means at each stage of a transaction
 explanations                       what an error means for a person, and what to do about it
 dsn, dsn_forms                     the address of a database, also in the forms of other tools
+login                              where each new connection gets a user and a password that can change
 connection/                        opening a connection to a server that accepts writes, with fixed session settings
 checks/                            the server's settings and the tables' structure, checked before use
 

@@ -19,12 +19,11 @@ names of the MySQL client's options, and turn TLS on like `ssl_ca`.
 handler. Ours always use UTC.
 
 A program that runs for months connects many times. If its DSN is in a file, each new connection takes the user and the
-password that the file has then. So they can be replaced without a restart.
+password that the file has then. So they can be replaced without a restart. `following` gives a DSN any other source.
 """
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -33,13 +32,13 @@ from typing import TypeVar
 from urllib.parse import quote, unquote
 
 from orbit.mysql.dsn_forms import read_options, without_scheme
+from orbit.mysql.login import Login
 from orbit.network.trust import ClientCertificate
 
 T = TypeVar("T")
 
 DEFAULT_PORT = 3306
 _ZONE = re.compile(r"[+-]\d\d?:[0-5]\d|[A-Za-z][\w/+-]{0,63}", re.ASCII)
-_log = logging.getLogger(__name__)
 
 
 class InvalidDSN(ValueError):
@@ -73,44 +72,11 @@ class SSLOptions:
     own: ClientCertificate | None = None
 
 
-class Account:
-    """The user and password of a DSN that is in a file, as they are there now.
-
-    All connections of a program share one object, so that each change is logged once.
-    """
-
-    def __init__(self, read: Callable[[], str], source: str, user: str, password: str) -> None:
-        """`read` returns the text of the file, or raises ValueError with a message that has no secrets."""
-        self._read = read
-        self._source = source
-        self._last = (user, password)
-        self._problem = ""
-
-    def __repr__(self) -> str:
-        return "Account(…)"
-
-    def now(self) -> tuple[str, str]:
-        """Read the file, and return the user and the password. If it cannot be used, return the last ones."""
-        try:
-            dsn = DSN.parse(self._read(), source=self._source, require_database=False)
-        except ValueError as error:
-            if str(error) != self._problem:
-                self._problem = str(error)
-                _log.warning("%s; connecting with the earlier user and password", self._problem)
-            return self._last
-        self._problem = ""
-        found = (dsn.user, dsn.password)
-        if found != self._last:
-            self._last = found
-            _log.info("%s: has a new user or password; new connections use it", self._source)
-        return self._last
-
-
 @dataclass(frozen=True, slots=True)
 class DSN:
     """Address, account and database. `str` and `repr` do not contain the password, but `render` does.
 
-    `user` and `password` are those from the start of the program. `account` has the current ones.
+    `user` and `password` are those from the start of the program. A new connection uses those of `now` or `before`.
     """
 
     hosts: tuple[tuple[str, int], ...]
@@ -118,7 +84,7 @@ class DSN:
     password: str = field(repr=False)
     database: str | None
     ssl: SSLOptions = SSLOptions()
-    _account: Account | None = field(default=None, repr=False, compare=False)
+    _login: Login | None = field(default=None, repr=False, compare=False)
     time_zone: str | None = None
 
     @classmethod
@@ -132,7 +98,7 @@ class DSN:
     ) -> DSN:
         """Parse a DSN. `source` is the name of the setting for error messages.
 
-        If the DSN is in a file, `again` returns its current text; see `Account`. Raises InvalidDSN.
+        If the DSN is in a file, `again` returns its current text; see `following`. Raises InvalidDSN.
         """
         rest = _translated(without_scheme, text.strip(), source)
         if "#" in rest:
@@ -143,24 +109,48 @@ class DSN:
             raise InvalidDSN(source, "percent-encode @, / and ? in the user name, password and database")
         account, _, addresses = authority.rpartition("@")
         options = _translated(read_options, query, source)
-        user, password = _login(account, options, source)
+        user, password = _user_and_password(account, options, source)
         if "unix_socket" in options:
             if not is_socket(options["unix_socket"]):
                 raise InvalidDSN(source, "unix_socket must be an absolute path")
             addresses = quote(options["unix_socket"], safe="")
-        return cls(
+        dsn = cls(
             hosts=tuple(_host(address, source) for address in addresses.split(",")),
             user=user,
             password=password,
             database=_database(path, source, required=require_database),
             ssl=_ssl(options, source),
             time_zone=_time_zone(options, source),
-            _account=None if again is None else Account(again, source, user, password),
         )
+        return dsn if again is None else dsn.following(again, source, logs_changes=True)
 
-    def account(self) -> tuple[str, str]:
-        """Return the user and the password for a new connection. Reads the DSN's file, if it has one."""
-        return (self.user, self.password) if self._account is None else self._account.now()
+    def following(self, again: Callable[[], str], source: str, *, logs_changes: bool = False) -> DSN:
+        """Return a copy whose connections log in with the DSN that `again` returns then.
+
+        `again` may block. It raises ValueError with a message that has no secrets. `source` is its name in messages.
+        """
+        login = Login(
+            lambda: DSN.parse(again(), source=source, require_database=False), source, self, logs_changes=logs_changes
+        )
+        return replace(self, _login=login)
+
+    def now(self) -> DSN:
+        """Return the DSN for a new connection. This blocks for at most `login.ANSWER_S`."""
+        return self if self._login is None else self._logging_in_as(self._login.now())
+
+    async def before(self, deadline: float) -> DSN:
+        """Like `now`, but return before `deadline` (loop time). Safe to cancel."""
+        return self if self._login is None else self._logging_in_as(await self._login.before(deadline))
+
+    @property
+    def login_problem(self) -> str:
+        """Why the user and the password of a new connection may be out of date, or an empty text."""
+        return "" if self._login is None else self._login.problem
+
+    def _logging_in_as(self, current: DSN) -> DSN:
+        # A source may turn TLS on together with its token, which the server then asks for as clear text.
+        ssl = current.ssl if self.ssl.mode is SSLMode.DISABLED else self.ssl
+        return replace(self, user=current.user, password=current.password, ssl=ssl)
 
     def with_database(self, name: str | None) -> DSN:
         """Return a copy with another database, or without one."""
@@ -172,7 +162,7 @@ class DSN:
 
     def with_account(self, user: str, password: str) -> DSN:
         """Return a copy with another account."""
-        return replace(self, user=user, password=password, _account=None)
+        return replace(self, user=user, password=password, _login=None)
 
     def render(self) -> str:
         """Return the DSN as text WITH its password, for the environment of a child process. `parse` can read it."""
@@ -199,7 +189,7 @@ class DSN:
         return text + ("?" + "&".join(options) if options else "")
 
 
-def _login(text: str, options: dict[str, str], source: str) -> tuple[str, str]:
+def _user_and_password(text: str, options: dict[str, str], source: str) -> tuple[str, str]:
     """Return user and password, from before the @ or from the options."""
     user, password = (_decode(part, source) for part in text.partition(":")[::2])
     if (user and "user" in options) or (password and "password" in options):

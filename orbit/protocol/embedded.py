@@ -18,6 +18,9 @@ RESTORED: Final = 3
 FENCE_TABLE: Final = "0_orbit_fence"
 """The first table that a dump brings back. So its name shows an embedded Orbit before any row can."""
 
+CONNECTIONS: Final = 7
+"""A node needs no more connections to MySQL: three to write, three to read, and one to look for news."""
+
 PAGE_PATH: Final = "/page/"
 METRICS_PATH: Final = "/metrics"
 """Where the node answers its parent with its web pages and its metrics. Both need the parent's token."""
@@ -27,6 +30,9 @@ class _Request(Struct, frozen=True, kw_only=True, tag=True):
     dsn_variable: str
     """The name of the environment variable that has the DSN."""
     log_level: str
+    logins: int | None = None
+    """The descriptor of a second socket, if the password can only be had from the parent. Before each connection to
+    MySQL, the child sends one byte there, and gets a line with a `CurrentDSN`."""
 
 
 class Migrate(_Request, frozen=True, kw_only=True):
@@ -43,6 +49,8 @@ class Serve(_Request, frozen=True, kw_only=True):
     background: bool
     program: str | None = None
     """What the reader of the node's advice must type instead of `receiver`."""
+    connections: int = CONNECTIONS
+    """The most connections that the node may have to MySQL."""
 
     def __repr__(self) -> str:
         return "Serve(…)"
@@ -59,6 +67,15 @@ class Failed(Struct, frozen=True, tag=True):
 
     reason: str
     wrong_setting: bool = False
+
+
+class CurrentDSN(Struct, frozen=True):
+    """The DSN with the user and the password that are valid now."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return "CurrentDSN(…)"
 
 
 Request: TypeAlias = Migrate | Serve

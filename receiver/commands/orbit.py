@@ -12,10 +12,12 @@ import click
 
 from orbit.runtime import advice
 from orbit.runtime.process.lifetime import received
+from orbit.runtime.settings import SettingsError
 from receiver.django.installed import is_embedded as has_embedded_app
 from receiver.embedded.access import is_embedded, variables_for
 from receiver.embedded.child import GivenUp
 from receiver.embedded.node import Node
+from receiver.settings import load_max_connections, share_of_node
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -50,9 +52,16 @@ def _start(context: click.Context) -> tuple[Node, str] | None:
     advice.embedded = True
     is_service = context.command.name in SERVICES
     level = logging.getLevelName(logging.root.level) if is_service else "WARNING"
-    node = Node(os.environ, background=is_service, log_level=level)
+    node = Node(os.environ, background=is_service, log_level=level, connections=_connections_of_node())
     context.find_root().call_on_close(node.stop)
     try:
         return node, node.start(give_up=received)
     except GivenUp:
         raise SystemExit(0) from None  # a service was stopped before it had begun
+
+
+def _connections_of_node() -> int:
+    try:
+        return share_of_node(load_max_connections(os.environ))
+    except SettingsError:
+        return share_of_node(None)  # the commands that use the setting report this, and `doctor` must go on

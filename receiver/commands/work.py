@@ -103,6 +103,7 @@ def work(
         worker_of(app).fork()  # now, before the receiver has threads and connections
     except InvalidConfiguration as error:
         fail(str(error), USAGE)
+    settings = dataclasses.replace(settings, slots=app.concurrency)
     if app.has_bodies:
         settings = dataclasses.replace(settings, calls_at_once=app.concurrency)
     # A reload must not wait for a long task.

@@ -46,6 +46,7 @@ from receiver.restore.recovery import Recovery
 from receiver.restore.watch import LossWatch
 from receiver.setup.admission import Admission
 from receiver.setup.binding import bind
+from receiver.setup.connections import warn_of_limit
 from receiver.setup.probe import Probe
 from receiver.setup.startup import check_handler_tables
 from receiver.setup.subscribe import located
@@ -281,6 +282,7 @@ async def _check_both(
     subscription = await reach_orbit(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
+    await warn_of_limit(probe.lane, settings)
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
     if retention is not None:

@@ -28,6 +28,7 @@ from receiver.django.installed import (
     is_test_database,
 )
 from receiver.handler.call import VARIABLE, load_handler
+from receiver.inbox.logins import BACKEND, use_backend
 from receiver.settings import DSN_VARIABLE
 
 if TYPE_CHECKING:
@@ -111,10 +112,39 @@ def from_running_django(
             found[VARIABLE] = APP_NAME
     given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
     if given is None:
-        return found | {DSN_VARIABLE: dsn_of(database)}
+        return found | with_backend(database, None)
     if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != name_of(database):
         raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{alias()!r}] of Django; unset it")
-    return found
+    return found | with_backend(database, given)
+
+
+def with_backend(database: Mapping[str, Any], given: str | None) -> dict[str, str]:
+    """Return the variable with the DSN of the receiver's entry of DATABASES. Its connections ask Django's backend.
+
+    If another DSN is `given`, that has its own account, and the result is empty. The same DSN is given in a process
+    that has inherited the variable. Raises SettingsError. No I/O.
+    """
+    try:
+        text = dsn_of(database)
+    except SettingsError:
+        if given is None:
+            raise
+        return {}
+    if given not in {None, text}:
+        return {}
+    use_backend(text, _ask_backend)
+    return {DSN_VARIABLE: text} if given is None else {}
+
+
+def _ask_backend() -> str:
+    """Return the DSN with which Django would connect now. This may block. Raises SettingsError."""
+    try:
+        # As in any new thread of Django. It opens no connection.
+        backend = import_module("django.db").connections.create_connection(alias())
+        arguments = backend.get_connection_params()
+    except Exception as error:  # noqa: BLE001 - the project's code can raise anything, and its text may have a secret
+        raise SettingsError(BACKEND, f"get_connection_params raised {class_name(error)} at {line_of(error)}") from None
+    return dsn_of({**backend.settings_dict, "OPTIONS": arguments})
 
 
 def dsn_of(database: Mapping[str, Any]) -> str:

@@ -7,6 +7,7 @@ import selectors
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
@@ -14,6 +15,8 @@ import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
+from receiver.embedded.login import answer_logins
+from receiver.inbox.logins import has_backend, load_dsn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -45,6 +48,13 @@ def close_in_forks(one: socket.socket) -> None:
     _not_for_forks.add(one)
 
 
+def _pair() -> tuple[socket.socket, socket.socket]:
+    pair = private_pair()
+    for one in pair:
+        close_in_forks(one)
+    return pair
+
+
 def _close_inherited() -> None:
     for one in _not_for_forks:
         one.close()
@@ -59,20 +69,26 @@ class Child:
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
         """Start the process, with `variables` as its environment. Raises OSError."""
-        self._link, theirs = private_pair()
-        close_in_forks(self._link)
-        close_in_forks(theirs)
+        self._link, theirs = _pair()
         self._link.setblocking(True)
-        self._link.sendall(msgspec.json.encode(request) + b"\n")
         environment = {name: value for name, value in variables.items() if name not in _OF_THE_PARENT}
-        with theirs:
+        descriptors = [theirs.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
+        with ExitStack() as passed_on:
+            passed_on.enter_context(theirs)
+            if has_backend(variables):
+                dsn = load_dsn(variables)
+                answering, asking = _pair()
+                descriptors.append(passed_on.enter_context(asking).fileno())
+                request = msgspec.structs.replace(request, logins=asking.fileno())
+                answer_logins(answering, dsn)
+            self._link.sendall(msgspec.json.encode(request) + b"\n")
             self._process = subprocess.Popen(  # noqa: S603 - our own program
                 # With -P, a folder of the project, such as its alembic/, hides no library.
                 [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
                 env=environment | {"ORBIT_TABLES": "embedded"},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                pass_fds=[theirs.fileno(), *([request.listener] if isinstance(request, Serve) else [])],
+                pass_fds=descriptors,
                 start_new_session=True,  # Ctrl-C is only for the parent, also while the child is still starting
             )
 

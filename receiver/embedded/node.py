@@ -33,7 +33,7 @@ class Node:
     If the node has ended because its database went back, that thread ends this process instead.
     """
 
-    def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str) -> None:
+    def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str, connections: int) -> None:
         """Listen. Only with `background`, the node ends leases, fires schedules and removes tasks. Raises OSError."""
         self._variables = dict(variables)
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -49,6 +49,7 @@ class Node:
             token=self.token.reveal(),
             background=background,
             program=advice.program,
+            connections=connections,
         )
         self._stopping = threading.Event()
         self._changing = threading.Lock()

@@ -10,6 +10,7 @@ cause                       no I/O: the format in which Orbit keeps why an event
 schema, statements          all tables of the receiver, and the SQL of the transaction
 event_sql, view_sql         all other SQL of the inbox and of the views, which `access` runs
 queries                     read-only queries for commands and the page
+logins                      which DSN gets its user and password from Django's backend
 state                       the receiver's notes in `receiver_state`
 body                        no I/O: the text of a stored event, whole or pruned
 retention                   no I/O: how long tasks are kept, and how a person writes that

@@ -69,7 +69,7 @@ class Position(NamedTuple):
 async def obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
     """Return why a relay cannot wait for commits on this server, or None. Raises NotCommitted. Safe to cancel."""
     if allowance.most < CONNECTIONS:
-        return f"RECEIVER_MAX_CONNECTIONS is below {CONNECTIONS}"
+        return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {CONNECTIONS} connections"
     if allowance.crowded:
         return _CROWDED
     settings = dict(await lane.read(lambda tx: tx.fetch(_SETTINGS), budget_s=CALL_S))

@@ -48,6 +48,7 @@ def connect(
     Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in
     ssl_ca cannot be used.
     """
+    dsn = dsn.now()
     try:
         context = ssl_context(dsn.ssl)
     except UnusableFile as error:

@@ -71,12 +71,13 @@ class Dialer:
         loop = asyncio.get_running_loop()
         count = len(self._dsn.hosts)
         failures: list[NotCommitted] = []
+        dsn = await self._dsn.before(deadline)
         generation = self._hosts.generation
         for turn, position in enumerate(self._hosts.order(loop.time())):
             # Divide the time between the hosts, so that a slow one leaves time for the others.
             limit = min(self._times.connect_s, (deadline - loop.time()) / (count - turn))
             try:
-                connection = await self._dial(self._dsn.hosts[position], limit)
+                connection = await self._dial(dsn, dsn.hosts[position], limit)
             except NotCommitted as failure:
                 failures.append(failure)
             else:
@@ -86,25 +87,26 @@ class Dialer:
                 return await self.dial(deadline)
         raise next((failure for failure in failures if failure.kind.passes), failures[0])
 
-    async def _dial(self, address: tuple[str, int], limit_s: float) -> Connection:
+    async def _dial(self, dsn: DSN, address: tuple[str, int], limit_s: float) -> Connection:
         host, port = address
+        if limit_s <= 0 and dsn.login_problem:
+            raise NotCommitted(None, Kind.BACK_OFF, Stage.OPENING, dsn.login_problem)
         if limit_s <= 0:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT)
         unusable = ""
         try:
-            context = ssl_context(self._dsn.ssl)
+            context = ssl_context(dsn.ssl)
         except UnusableFile as failure:
             unusable = str(failure)
         if unusable:
             raise NotCommitted(None, Kind.CONFIGURATION, Stage.OPENING, unusable)
-        user, password = self._dsn.account()
         connection = Connection(
             host=host,
             port=port,
             unix_socket=host if is_socket(host) else None,
-            user=user,
-            password=password,
-            db=self._dsn.database,
+            user=dsn.user,
+            password=dsn.password,
+            db=dsn.database,
             charset="utf8mb4",
             autocommit=None,
             ssl=context,
@@ -125,6 +127,9 @@ class Dialer:
             raise error
         if is_socket(host) and isinstance(error.__cause__, OSError):
             raise NotCommitted(errno_of(error), Kind.RECONNECT, Stage.OPENING, no_socket(host, error.__cause__))
+        if errno_of(error) == _ACCESS_DENIED and dsn.login_problem:
+            reason = f"{dsn.login_problem}; the server refuses the earlier password (error {_ACCESS_DENIED})"
+            raise NotCommitted(_ACCESS_DENIED, Kind.CONFIGURATION, Stage.OPENING, reason)
         raise explain(error, host if is_socket(host) else f"{host}:{port}")
 
     async def _settle(self, connection: Connection) -> None:
@@ -164,10 +169,11 @@ ADVICE: Final = MappingProxyType(
 """What to do if there is no connection to MySQL."""
 
 
+_ACCESS_DENIED: Final = 1045
 _LOGIN: Final[Mapping[int | None, str]] = MappingProxyType(
     {
         1044: "there is no such database, or the account has no access to it",
-        1045: "wrong user name or password, or the account requires ssl_cert",
+        _ACCESS_DENIED: "wrong user name or password, or the account requires ssl_cert",
         1049: "there is no such database",
     }
 )

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import socket
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -29,6 +29,7 @@ from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, check_schema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
+from orbit.server.run.embedded_login import ParentLogins
 from orbit.server.run.embedded_monitor import ForParent
 from orbit.server.run.fence import Fence, refuse_load, wait_for_load
 from orbit.server.run.lease import limits_for
@@ -38,14 +39,11 @@ from orbit.server.services import embedded
 from orbit.server.wake import Wake
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator, Callable
     from concurrent.futures import Future
 
     from orbit.protocol.embedded import Answer, Request, Serve
 
-LANES: Final = 3
-CONNECTIONS: Final = 2 * LANES + 1
-"""For the lanes, as many for reading, and the lookout. The page takes the place of one that is unused."""
 CLIENTS: Final = 500
 """Only the parent has the token, and it needs far fewer connections."""
 OTHERS_S: Final = 0.3
@@ -62,6 +60,8 @@ def fulfil(request: Request, answer: Callable[[Answer], None], parent_left: Futu
     try:
         environment, name = Environment(os.environ), request.dsn_variable
         dsn = DSN.parse(environment.secret(name), source=name, again=environment.again(name))
+        if request.logins is not None:
+            dsn = dsn.following(ParentLogins(request.logins).ask, "the node's parent")
         if isinstance(request, Migrate):
             answer(Done(_migrate(dsn, check=request.check)))
         else:
@@ -99,8 +99,10 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
         for name in ("uvicorn", "orbit.server.web.http.endpoint"):
             logging.getLogger(name).setLevel(logging.WARNING)
     fence = Fence(partial(exit_now, RESTORED))
-    hosts, allowance = Hosts(dsn.hosts, guard=fence.guard), Allowance(CONNECTIONS)
-    async with LanePool(dsn, LANES, name="node", hosts=hosts, allowance=allowance) as pool:
+    hosts, allowance = Hosts(dsn.hosts, guard=fence.guard), Allowance(request.connections)
+    # Each lane also needs a connection to read, and the lookout has one. The page takes the place of an unused one.
+    lanes = max(1, (request.connections - 1) // 2)
+    async with LanePool(dsn, lanes, name="node", hosts=hosts, allowance=allowance) as pool:
         await (wait_for_load if request.background else refuse_load)(pool)
         await check_server(pool)
         await check_schema(pool)
@@ -115,5 +117,21 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
         with socket.socket(fileno=request.listener) as listening:
-            async with ForParent(app, dsn, allowance), fence.raising(pool) if request.background else nullcontext():
+            async with (
+                _closing_spare(allowance),
+                ForParent(app, dsn, allowance),
+                fence.raising(pool) if request.background else nullcontext(),
+            ):
                 await node.serve(sockets=[listening])
+
+
+@asynccontextmanager
+async def _closing_spare(allowance: Allowance) -> AsyncIterator[None]:
+    """Give the connections that a burst has left back to the application, which has the same account."""
+    closing = asyncio.create_task(allowance.close_spare(), name="spare connections")
+    try:
+        with allowance.keeping_one_more():  # for the lookout
+            yield
+    finally:
+        closing.cancel()
+        await asyncio.wait([closing])

@@ -14,13 +14,13 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from orbit.mysql.connection.blocking import connect
-from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment
 from receiver.celery.control import table
 from receiver.celery.control.refused import NotOffered
 from receiver.django.installed import alias, django_settings, is_configured
+from receiver.inbox.logins import load_dsn
 from receiver.inbox.names import DSN_VARIABLE
 from receiver.outbox.request import NO_QUEUE, QUEUE_VARIABLE, queue_for
 from receiver.outbox.rows import RECEIVED_QUEUES
@@ -28,6 +28,7 @@ from receiver.outbox.rows import RECEIVED_QUEUES
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
+    from orbit.mysql.dsn import DSN
     from receiver.celery.messages import Message
 
 _WAIT_S: Final = 5
@@ -70,7 +71,7 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
 
 @contextmanager
 def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
-    dsn = _dsn_of_django() if is_configured() else _parse(Environment(os.environ).secret(DSN_VARIABLE))
+    dsn = _dsn_of_django() if is_configured() else load_dsn(os.environ)
     try:
         connection = connect(
             dsn, autocommit=autocommit, row_lock_s=_WAIT_S, metadata_lock_s=_WAIT_S, answer_s=2 * _WAIT_S
@@ -95,16 +96,13 @@ def _dsn_of_django() -> DSN:
     """This needs only the settings, because a probe may skip `django.setup()`."""
     from django.db import connections
 
-    from receiver.django.config import dsn_of, name_of
+    from receiver.django.config import name_of, with_backend
 
     database = connections.settings[alias()]
     variables = {
         name: str(os.environ.get(name) or getattr(django_settings(), name, None) or "")
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
-    text = Environment(variables).optional_secret(DSN_VARIABLE) or dsn_of(database)
-    return _parse(text).with_database(name_of(database))  # a test of Django must not reach the real workers
-
-
-def _parse(text: str) -> DSN:
-    return DSN.parse(text, source=DSN_VARIABLE)
+    given = Environment(variables).optional_secret(DSN_VARIABLE)
+    dsn = load_dsn(variables | with_backend(database, given))
+    return dsn.with_database(name_of(database))  # a test of Django must not reach the real workers

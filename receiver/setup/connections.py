@@ -1,0 +1,62 @@
+"""Whether a receiver fits into the connections that its account may have. It shares them with the application."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import NotCommitted
+from orbit.runtime.logs import get_logger
+from receiver.inbox.access import sql
+from receiver.inbox.state import CALL_S
+from receiver.settings import CONNECTIONS_VARIABLE, FEWEST_CONNECTIONS
+
+if TYPE_CHECKING:
+    from orbit.mysql.lane import Lane
+    from receiver.settings import ConsumeSettings
+
+USUAL: Final = 11
+"""The most connections of a receiver that has no limit, no page and no replay."""
+
+_LIMIT: Final = sql("SELECT @@max_user_connections")
+"""The account's own limit, or else the server's for each account, or 0. Reading it needs no privilege."""
+
+_log: Final = get_logger(__name__)
+
+
+async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
+    """Log a warning if this process can use up its account. Safe to cancel."""
+    limit = 0
+    with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
+        limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_S))[0][0] or 0)
+    own = settings.allowance.most if settings.embedded or settings.max_connections else USUAL
+    own += settings.node_connections
+    chosen = settings.max_connections
+    fewest = FEWEST_CONNECTIONS * (2 if settings.embedded else 1)
+    if chosen is not None and chosen < fewest:
+        effect = f"the receiver and its embedded node need {FEWEST_CONNECTIONS} each, so they have up to {fewest}"
+        _log.warning("RECEIVER_MAX_CONNECTIONS is too low", chosen=chosen, effect=effect)
+    if todo := advice(limit, own, settings.slots, fewest=fewest, chosen=chosen is not None):
+        _log.warning(
+            "this process can use up the connections of its account",
+            max_user_connections=limit,
+            own=own,
+            of_tasks=settings.slots,
+            effect="MySQL then refuses the application's other processes with error 1226 or 1203",
+            todo=todo,
+        )
+
+
+def advice(limit: int, own: int, slots: int, *, fewest: int, chosen: bool) -> str | None:
+    """Return what to do if `own` connections and one for each slot are too many for the account, or None. No I/O.
+
+    A deploy runs the old and the new process side by side, so two must fit. Whoever has `chosen` the number knows what
+    else uses the account, and is only warned if nothing is left.
+    """
+    if limit == 0 or (own + slots) * (1 if chosen else 2) < limit:
+        return None
+    fitting = max(fewest, (limit - 1) // 2 - slots)
+    raise_it = "raise the account's MAX_USER_CONNECTIONS"
+    if fitting + slots >= limit:
+        return f"{raise_it}, or set {CONNECTIONS_VARIABLE}={fewest}" + (" and lower the concurrency" if slots else "")
+    return f"set {CONNECTIONS_VARIABLE}={fitting}, or {raise_it}"
