@@ -7,6 +7,7 @@ import inspect
 import re
 import typing
 from contextlib import suppress
+from decimal import Decimal
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final
 
@@ -138,8 +139,9 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
         kinds.append(awaited(_hint(task_function, "return", inspect.Parameter.empty)))
     declared = [one for place, one in enumerate(kinds) if one not in (inspect.Parameter.empty, *kinds[:place])]
-    # Not `exact`: a float that arrives as a Decimal is no change, and comparing each such pair is slow.
-    return [Decoder(one) for one in declared or [Any]]
+    # Results are read `exact`. Where a type says nothing, a float then arrives as a Decimal, which is no change and
+    # slow to compare. It only matters where a type names Decimal, because a union may then choose another class.
+    return [Decoder(one, exact=Decimal in classes_in(one, inside_models=True)) for one in declared or [Any]]
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:

@@ -3,6 +3,9 @@
 A conversion that the function's type asks for is no change: a dict for a dataclass, a text for a datetime, or what a
 validator makes of its input. Nor is a list for a tuple, or a dict for a dataclass, because JSON has nothing else.
 But bytes travel as base64, which no type asks for, so a text for bytes and bytes for a text are changes.
+
+Two changes leave the values equal, so they need a second look: a model forgets which fields were unset, and a union
+such as `float | Decimal` chooses its other class.
 """
 
 from __future__ import annotations
@@ -13,16 +16,18 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.json.hints import alternatives, field_hints, fields_of, is_model, keys_read, time_class
+from orbit.protocol.json.hints import alternatives, classes_in, field_hints, fields_of, is_model, keys_read, time_class
 from orbit.sdk.usercode.exceptions import class_name
 from orbit.sdk.usercode.results import Unfit, payload_of, step_to
 from orbit.sdk.usercode.standins import plain
 
 _BINARY: Final = (bytes, bytearray, memoryview)
+_SCALARS: Final = (str, int, float, Decimal, type(None))
 
 
 class _Place(NamedTuple):
@@ -44,6 +49,11 @@ class _Place(NamedTuple):
                 hints.append(arguments[field] if kind is tuple and _is_index(field, arguments) else arguments[-1])  # type: ignore[call-overload]
         return self._replace(path=self.path + step, hints=[one for hint in hints for one in alternatives(hint)])
 
+    def of_keys(self) -> _Place:
+        """Return the place of a dict's keys."""
+        keys = [key for hint in self.hints for key in typing.get_args(hint)[:1]]
+        return self._replace(hints=[one for key in keys for one in alternatives(key)])
+
     def declares(self, value: object) -> bool:
         kinds = [typing.get_origin(one) or one for one in self.hints]
         return any(one is type(value) or (one is typing.Literal and type(value) in (str, int)) for one in kinds)
@@ -55,10 +65,18 @@ class _Place(NamedTuple):
 
 def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> str | None:
     """Return a part of a sentence about the first change, or None. It has no values, and keys only if `name_keys`."""
-    with suppress(Exception):  # a shortcut for plain JSON that its type keeps whole; anything else is looked at below
-        if given == arrived or given == msgspec.to_builtins(arrived, builtin_types=_BINARY):
-            return None
-    return next(_changes(given, arrived, _Place("$", alternatives(hint), False, name_keys)), None)
+    place = _Place("$", alternatives(hint), False, name_keys)
+    change = None if _is_kept_whole(given, arrived) else next(_changes(given, arrived, place), None)
+    if change is None and _can_hide_changes(hint):
+        return next(_hidden_changes(given, arrived, place), None)
+    return change
+
+
+def _is_kept_whole(given: object, arrived: object) -> bool:
+    """A shortcut for plain JSON that its type keeps whole."""
+    with suppress(Exception):
+        return bool(given == arrived or given == msgspec.to_builtins(arrived, builtin_types=_BINARY))
+    return False
 
 
 def _is_index(field: object, parts: typing.Sized) -> bool:
@@ -213,10 +231,9 @@ def _takes_unknown(kind: Any, key: object) -> bool:
 
 
 def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: _Place) -> Iterator[str]:
-    key_hints = [one for hint in place.hints for key in typing.get_args(hint)[:1] for one in alternatives(key)]
     if len(given) == len(arrived) and given.keys() != arrived.keys():  # the keys were converted, and kept their order
         for key, other in zip(given, arrived, strict=True):
-            for change in _changes(key, other, place._replace(hints=key_hints)):
+            for change in _changes(key, other, place.of_keys()):
                 yield f"as a key, {change}"
         arrived = dict(zip(given, arrived.values(), strict=True))
     for number, (key, part) in enumerate(given.items(), 1):
@@ -226,3 +243,67 @@ def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: _Place) -
                 yield from _changes(part, arrived[key], place.below(step, key if isinstance(key, str) else None))
         elif not place.converted:
             yield f"{place.path}{step} is dropped, because the type does not have it"
+
+
+def _can_hide_changes(hint: Any) -> bool:
+    try:
+        return _has_model_or_decimal(hint)
+    except TypeError:  # the cache needs a hash, which not every annotation has
+        return True
+
+
+@lru_cache(maxsize=1024)
+def _has_model_or_decimal(hint: Any) -> bool:
+    return any(one is Decimal or is_model(one) for one in classes_in(hint))
+
+
+def _hidden_changes(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    """Find what `==` does not notice, in values that have no other change."""
+    if isinstance(given, _SCALARS):
+        if type(given) is not type(arrived) and type(given) in place.hints and type(arrived) in place.hints:
+            yield _as_other_class(given, arrived, place)
+        return
+    if fields_of(type(arrived)):
+        place = place._replace(hints=[type(arrived)])
+        if is_model(type(given)) and is_model(type(arrived)):
+            yield from _of_unset_fields(given, arrived, place)
+    elif isinstance(given, dict) and isinstance(arrived, dict):
+        of_keys = place.of_keys()
+        for key, other in zip(given, arrived, strict=False):
+            if _is_same(key, other):  # a TypedDict can arrive in another order
+                yield from (f"as a key, {change}" for change in _hidden_changes(key, other, of_keys))
+    for step, field, part, other in _pairs(given, arrived, name_keys=place.name_keys):
+        if not (type(part) is type(other) and isinstance(part, _SCALARS)):  # finding a place is slow
+            yield from _hidden_changes(part, other, place.below(step, field))
+
+
+def _of_unset_fields(given: Any, arrived: Any, place: _Place) -> Iterator[str]:
+    for name, field in type(given).model_fields.items():
+        # A tag such as `kind: Literal["cat"] = "cat"` can have no other value, so being set says nothing.
+        is_tag = typing.get_origin(field.annotation) is typing.Literal and len(typing.get_args(field.annotation)) == 1
+        if name in arrived.model_fields_set and name not in given.model_fields_set and not is_tag:
+            yield (
+                f"the unset field {place.path}.{name} arrives as set, so exclude_unset does not leave it out; set it,"
+                ' or pass model_dump(mode="json", by_alias=True, exclude_unset=True) instead of the model'
+            )
+
+
+def _pairs(given: Any, arrived: Any, *, name_keys: bool) -> Iterator[tuple[str, object, Any, Any]]:
+    """Yield the parts that belong together, each after the arguments for `_Place.below`."""
+    if (fields := fields_of(type(arrived))) and _has_members(given):
+        own = isinstance(given, type(arrived))
+        members = _members(given, by_name=own)
+        for name, key in fields.items():
+            if (found := name if own else key) in members:
+                yield f".{name}", name, members[found], getattr(arrived, name, None)
+    elif isinstance(given, dict) and isinstance(arrived, dict):
+        for number, (key, part) in enumerate(given.items(), 1):
+            if key in arrived:
+                step = step_to(number, key if name_keys else None)
+                yield step, key if isinstance(key, str) else None, part, arrived[key]
+    elif isinstance(given, list | tuple) and isinstance(arrived, list | tuple):
+        for number, (part, other) in enumerate(zip(given, arrived, strict=False)):
+            yield f"[{number}]", number, part, other
+    elif isinstance(given, set | frozenset) and isinstance(arrived, set | frozenset):
+        equals = {one: one for one in arrived}
+        yield from (("[...]", None, one, equals[one]) for one in given if one in equals)

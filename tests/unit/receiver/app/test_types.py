@@ -181,6 +181,19 @@ class File(BaseModel):
     content: bytes = b""
 
 
+class Patch(BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
+class Price(BaseModel):
+    amount: float | Decimal
+
+
+class Prices(BaseModel):
+    all: set[int | Decimal]
+
+
 class Light(enum.Enum):
     STOP = "red"
 
@@ -236,6 +249,10 @@ changes = pytest.mark.parametrize(
         (list[bytes], ["text"], "$[0] is read as base64"),
         (Open, {"data": Decimal("2.5")}, "Decimal at $.data"),
         (Light, Colour.RED, "Colour at $ arrives as Light"),
+        (Patch, Patch(name="private"), "unset field $.email"),
+        (dict[str, list[Patch]], {"a": [Patch(name="a", email=None), Patch(email="private")]}, "$.a[1].name"),
+        (Home, Home(Dog(), NOON.date()), "unset field $.pet.toys"),
+        (dict[float | Decimal, int], {Decimal("2.5"): 1}, "as a key, the Decimal at $ arrives as float"),
     ],
 )
 
@@ -256,6 +273,33 @@ def test_a_result_that_would_arrive_changed_is_named_by_the_same_rule(kind, payl
         assert returning(payload, kind) is payload
     assert [part in str(one.message) for one in caught] == [True]
     assert "private" not in str(caught[0].message)
+
+
+@pytest.mark.parametrize(
+    ("value", "part"),
+    [
+        (Price(amount=Decimal("2.5")), "Decimal at $.amount arrives as float"),
+        (Price(amount=Decimal("0.1")), "Decimal at $.amount arrives as float"),
+        (Price(amount=2.5), "float at $.amount arrives as Decimal"),
+        (Prices(all={Decimal(2)}), "Decimal at $.all[...] arrives as int"),
+    ],
+)
+def test_a_number_of_a_union_is_named_exactly_if_it_arrives_as_the_other_class(value, part):
+    """Which class a union chooses depends on the reader, and on the version of Pydantic."""
+    task = echo(type(value), type(value))
+    with warnings.catch_warnings(record=True, action="always") as of_payload:
+        payload = arriving(task, value)
+    with warnings.catch_warnings(record=True, action="always") as of_result:
+        returning(value, type(value))
+    for arrived, caught in ((payload, of_payload), (succeeded(task, value), of_result)):
+        assert [part in str(one.message) for one in caught] == ([] if repr(arrived) == repr(value) else [True])
+    assert of_payload or of_result
+
+
+def test_the_advice_for_unset_fields_keeps_them_unset():
+    payload = Patch(name=None).model_dump(mode="json", by_alias=True, exclude_unset=True)
+    assert arriving(echo(Patch), payload).model_fields_set == {"name"}
+    assert succeeded(echo(Any, Patch), returning(payload, Patch)).model_fields_set == {"name"}
 
 
 def test_the_warning_about_a_result_has_no_key_because_it_is_logged():
@@ -331,7 +375,11 @@ def test_a_result_that_is_refused_is_left_to_the_runner_and_its_readers(value):
         (pydantic.RootModel[list[int]], ["1"], pydantic.RootModel[list[int]]([1])),
         (bytes, b"a", b"a"),
         (File, {"content": "a"}, File(content=b"a")),
-        (File, File(content=b"a"), File(content=b"a")),
+        (File, File(name="", content=b"a"), File(content=b"a")),
+        (Patch, Patch(name="a", email=None), Patch(name="a")),
+        (Cat, CAT, CAT),
+        (float | Decimal, Decimal("0.1"), Decimal("0.1")),
+        (list[float | Decimal], [1, 0.1], [1.0, 0.1]),
         (File, {"name": UUID(int=0)}, File(name=str(UUID(int=0)))),
         (Any, {"price": 0.1}, {"price": 0.1}),
     ],
@@ -412,8 +460,8 @@ def test_a_second_parameter_that_does_not_look_like_a_context_is_named_at_the_de
         (Cat, CAT),
         (Cat | None, None),
         (dict[str, list[Cat]], {"a": [CAT]}),
-        (list[Cat | Dog | int], [CAT, Dog(), 1]),
-        (Annotated[Cat | Dog, Field(discriminator="kind")], Dog()),
+        (list[Cat | Dog | int], [CAT, Dog(toys={}), 1]),
+        (Annotated[Cat | Dog, Field(discriminator="kind")], Dog(toys={})),
         (Home, Home(CAT, NOON.date())),
         (Kennel, Kennel([Dog(toys={"ball": 1})])),
         (Aliases, Aliases(**{"in": NOON, "written": (0.1, Decimal("0.10"))})),
@@ -551,7 +599,7 @@ LEAVES = [
     (set[Decimal], [{Decimal("1.5"), Decimal(2)}]),
     (Any, [None, 2.5, {"a": [1, 0.25]}, Decimal("2.5"), NOON, {1: 2}, {"a"}, Colour.RED, b"a"]),
     (Charge, [Charge(1), Refund(1)]),
-    (Cat | Dog, [CAT, Dog()]),
+    (Cat | Dog, [CAT, Dog(toys={})]),
 ]
 NAMES = (f"Made{number}" for number in itertools.count())
 
