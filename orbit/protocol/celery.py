@@ -30,6 +30,7 @@ CONTINUED: Final = {"CELERY_RETRY": "RETRIED", "CELERY_REQUEUED": "REQUEUED", "C
 _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKED"}
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
 _MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
+_UUID: Final = re.compile(r"[0-9A-Fa-f]{8}(-?[0-9A-Fa-f]{4}){3}-?[0-9A-Fa-f]{12}")
 _HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
 _REVEALED: Final = re.compile(r"(Can't retry [^\n]{1,500}?\]) args:[(\[].*", re.DOTALL)
 """Celery writes the real arguments into its MaxRetriesExceededError. They can have several lines."""
@@ -42,6 +43,15 @@ def parse_celery_id(text: str) -> str:
     if not text or re.search(r"[\ud800-\udfff]", text):
         raise InvalidValue("id", "must be Orbit's or Celery's id of a task")
     return text[:ID_LENGTH]
+
+
+def spellings_of(typed: str) -> list[str]:
+    """Return the ids that a person can mean by this text, in the order in which to search them.
+
+    Celery writes its UUIDs in lower case, and other programs show them in capitals. But an application's own id can
+    have capitals too, so the exact text comes first.
+    """
+    return [typed, typed.lower()] if _UUID.fullmatch(typed) and typed != typed.lower() else [typed]
 
 
 def status_of(state: str, error_code: object = None, uncommitted: object = None) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
+from orbit.protocol.celery import spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_id
 from orbit.sdk.errors import HTTPError
@@ -37,12 +38,13 @@ def has_orbit_form(typed: str) -> bool:
 async def history_of(client: OrbitClient, celery_id: str) -> CeleryHistory | None:
     """Return None if no task has this id, or if the node is too old to tell. Raises OrbitError. Safe to cancel."""
     try:
-        history = await client.get_celery_history(celery_id)
+        for spelling in spellings_of(celery_id):
+            if (history := await client.get_celery_history(spelling)).tasks:
+                return history
     except HTTPError as error:
         if error.status != HTTPStatus.NOT_FOUND:
             raise
-        return None
-    return history if history.tasks else None
+    return None
 
 
 async def find_task(client: OrbitClient, typed: str) -> NamedTask | None:

@@ -13,7 +13,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.page.search import parse_search
 from orbit.page.site import Content, Site
-from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.http.causes import readable
@@ -163,10 +163,10 @@ class Pages:
             keyed = await tx.fetch(browse.KEYED, {"key": key, "count": TASKS})
             if keyed:
                 return Content("keyed.html", {"key": key, "tasks": keyed, **await _about_listed(tx, keyed)})
-            runs = [one.task_id for one in await celery.find(tx, key) if one.handler not in ANNOUNCEMENTS]
-            if not runs:
-                raise Gone
-            return await _task(tx, runs[0], runs[0], documents="text" in request.query)
+            for spelling in spellings_of(key):
+                if runs := [one.task_id for one in await celery.find(tx, spelling) if one.handler not in ANNOUNCEMENTS]:
+                    return await _task(tx, runs[0], runs[0], documents="text" in request.query)
+            raise Gone
         kind, one = found
         match kind:
             case "queue" if request.query.get("view") == "schedules":

@@ -142,6 +142,17 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         assert "cancelled=2" in await bookshop.run("orbit task cancel receipt-1035 receipt-1036")
 
 
+async def test_pages_and_commands_find_a_uuid_in_capitals(bookshop):
+    typed = CHARGE.upper()
+    async with bookshop.working(SEND_TASKS) as (_, client):
+        await page_with(client, CHARGE, "task retry")
+        assert "in call_provider" in (await client.get("/find", params={"id": typed})).text
+        for command in ("orbit task show", "orbit task history", "receiver show task"):
+            assert "FAILED" in await bookshop.run(f"{command} {typed}")
+        assert "changed=0" in await bookshop.run(f"receiver rebuild-view --task {typed}")
+        assert "retry_of=" in await bookshop.run(f"orbit task retry {typed}")
+
+
 async def test_a_review_sends_its_reader_to_the_result_backend(bookshop):
     async with bookshop.working("print_label.apply_async((1042,), task_id='label')") as (_, client):
         assert "AsyncResult" in await page_with(client, "label", 'class="review"')

@@ -47,6 +47,19 @@ async def test_an_id_names_the_newest_of_its_own_runs(client, celery_id):
     assert (await find_task(client, runs[0])).task_id == runs[0]
 
 
+@pytest.mark.parametrize("uuid", ["0b9c2a9e-4b7d-4e0a-9c35-d81b7f20a4c6", "0b9c2a9e4b7d4e0a9c35d81b7f20a4c6"])
+async def test_a_uuid_is_found_in_capitals_unless_a_task_has_exactly_these(client, uuid):
+    small = await send(client, uuid)
+    assert (await find_task(client, uuid.upper())).task_id == small
+    capitals = await send(client, uuid.upper())
+    assert [(await find_task(client, one)).task_id for one in (uuid, uuid.upper())] == [small, capitals]
+
+
+async def test_capitals_count_in_any_other_id(client):
+    await send(client, "order-a")
+    assert await find_task(client, "Order-A") is None
+
+
 @pytest.mark.parametrize("name", ["shop.mail", "账单.扣款"])
 async def test_a_name_selects_and_counts_all_calls_of_its_task_and_no_announcement(client, platform_dsn, name):
     own = name_of(name)
