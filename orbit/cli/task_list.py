@@ -177,7 +177,7 @@ async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[Ta
 
 
 def _members(group: TaskCause) -> Members:
-    given = members(group) | ({"command": word(as_typed(_repair(group)))} if group.open else {})
+    given = members(group) | ({"command": word(_repair(group))} if group.open else {})
     if "error_codes" in given:  # programs rely on the order of a line, and this member is newer than `command`
         given["error_codes"] = given.pop("error_codes")
     return given
@@ -192,4 +192,4 @@ def _in_words(group: TaskCause) -> str:
 def _repair(group: TaskCause) -> str:
     state = "" if group.state is TaskState.NEEDS_REVIEW else f" --state {group.state.value}"
     cause = option("--cause", group.cause) + ("" if has_place(group.cause) else " --exact")
-    return f"orbit task retry --all{state} {option('--handler', group.handler)} {cause}"
+    return f"{as_typed('orbit task')} retry --all{state} {option('--handler', group.handler)} {cause}"

@@ -14,7 +14,7 @@ COMMANDS: Final = (
     "|show|status|tail|verify|work"
 )
 ORBIT_COMMANDS: Final = "queue|schedule|sub|task"
-"""The commands of `orbit` that work with an embedded Orbit."""
+"""The commands of `orbit` that find Orbit by the receiver's settings."""
 IN_DJANGO: Final = "python manage.py receiver"
 
 _BEFORE: Final = r"(^|[:.] |`|RECEIVER_NAME=\S+ )"
@@ -33,7 +33,7 @@ def as_typed(text: str) -> str:
     """Return one of this project's messages with its commands in the form that works here."""
     if program is None:
         return text
-    if embedded:  # the commands for a separate Orbit often need another credential than the project has
-        orbit = _NAME_IN_PROGRAM.sub("orbit", program)
-        text = _ORBIT_COMMAND.sub(lambda found: f"{found[1]}{orbit}", text)
+    # This form also suits an operator of a separate Orbit, whose credential in the environment replaces the project's.
+    orbit = _NAME_IN_PROGRAM.sub("orbit", program)
+    text = _ORBIT_COMMAND.sub(lambda found: f"{found[1]}{orbit}", text)
     return _COMMAND.sub(lambda found: f"{found[1]}{program}", text)

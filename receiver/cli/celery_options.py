@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from orbit.runtime.advice import as_typed
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import LOG_LEVEL
 
@@ -57,6 +58,6 @@ class WorkCommand(LazyCommand):
             for names, instead in _INSTEAD.items():
                 if error.option_name in names.split():
                     raise click.UsageError(
-                        f"{error.option_name} is an option of `celery worker`; {instead}", ctx
+                        f"{error.option_name} is an option of `celery worker`; {as_typed(instead)}", ctx
                     ) from None
             raise

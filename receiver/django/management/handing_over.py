@@ -48,6 +48,7 @@ class HandingOver(BaseCommand):  # type: ignore[misc]  # - Django ships no types
 
 def _program(path: str) -> list[str]:
     """Return the words that start this program again, from its `sys.argv[0]`."""
+    python = sys.orig_argv[0]  # as it was typed, because `python` can be missing, or be another environment's
     if path.endswith("__main__.py") and (spec := sys.modules["__main__"].__spec__) is not None and spec.parent:
-        return ["python", "-m", spec.parent]
-    return ["python", path] if path.endswith(".py") else [path]
+        return [python, "-m", spec.parent]
+    return [python, path] if path.endswith(".py") else [path]

@@ -35,9 +35,7 @@ def test_only_commands_change_and_only_once(monkeypatch, text, typed):
         (None, "orbit"),
     ],
 )
-def test_the_commands_of_an_embedded_orbit_start_like_those_of_the_receiver(monkeypatch, program, orbit):
+def test_the_commands_of_orbit_start_like_those_of_the_receiver(monkeypatch, program, orbit):
     text = "the orbit task has failed; run: orbit task retry 7"
     monkeypatch.setattr(advice, "program", program)
-    assert advice.as_typed(text) == text
-    monkeypatch.setattr(advice, "embedded", True)
     assert advice.as_typed(advice.as_typed(text)) == f"the orbit task has failed; run: {orbit} task retry 7"

@@ -18,7 +18,7 @@ import pytest
 from tests.integration.docs.test_monitoring import expressions, names
 from tests.integration.receiver.embedded.test_django_app import manage, site  # noqa: F401 - a fixture
 from tests.integration.receiver.embedded.test_node import charged
-from tests.integration.receiver.test_django import SITE, SiteProcess
+from tests.integration.receiver.test_django import PYTHON, SITE, SiteProcess
 from tests.support.browser import watched
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
@@ -212,6 +212,6 @@ async def test_the_advice_of_a_django_site_works_as_typed(site, own_database, ch
         assert page.url.startswith(results)
         await page.set_viewport_size({"width": 360, "height": 700})
         assert await browser.overflow() == 0
-    assert command[:4] == ["python", "-m", "django", "orbit"]
+    assert command[:4] == [PYTHON, "-m", "django", "orbit"]
     await manage(*command[3:], variables=site)
-    assert "python -m django orbit task retry" in await manage("orbit", "task", "list", "--causes", variables=site)
+    assert f"{PYTHON} -m django orbit task retry" in await manage("orbit", "task", "list", "--causes", variables=site)
