@@ -1,11 +1,17 @@
 """All messages between client and server: values, JSON, frames, sessions and bodies.
 
-json/       strict JSON and the values in it
-session/    the envelope and the session that both WebSocket protocols share
-events/     the event and the bodies of `pulse.events.v1`
-worker/     attempts, assignments and the bodies of `pulse.worker.v1`
-http/       request and response bodies of the HTTP interface
-celery      what pages and commands read in the tasks of Celery
+json/                 strict JSON and the values in it
+session/              the envelope and the session that both WebSocket protocols share
+events/               the event and the bodies of `pulse.events.v1`
+worker/               attempts, assignments and the bodies of `pulse.worker.v1`
+http/                 request and response bodies of the HTTP interface
+embedded              what a process and its embedded node say to each other
+errors, limits        the error codes and exceptions, and all limits
+result, trace         the canonical text of a result, and the trace context of a task
+backoff, retry        the pause before the next connection, and that before a task's next attempt
+schemas               the published JSON Schemas
+celery, celery_names  what pages and commands read in the tasks of Celery, and the names of these tasks in Orbit
+assignment_v1, attempt_v1, event, history_v1, http_v1, worker_v1  import paths for programs of an earlier release
 
 This code does no I/O and reads no clock. Client, server, receiver and the tests' fake peers all use it, so each rule of
 the protocols exists only once. All packages may import it. It imports none of them.

@@ -5,7 +5,16 @@ web/        HTTP routes and WebSockets, with their answers and errors
 services/   the operations, each in one transaction
 records/    the tables, their SQL, and the ledger, which alone writes tasks, events and deliveries
 decide/     the rules, as functions without I/O
-platform, wake, offload: used by all parts of a node
 
 Each package may import those below it in this list. Nothing here imports the SDK or the receiver.
+
+The parts of a node share these modules:
+
+platform    its database, notifications and limits
+wake        notifications between the tasks of one process
+lookout     notices changes by other nodes, and times that have come
+handoff     hands a new task or delivery to a waiting session
+reads       one statement for reads that several callers need at the same time
+offload     processes large documents in a thread
+tally       what the node has done so far
 """

@@ -8,6 +8,8 @@ options       a task's defaults and its schedule
 queues        the names by which a process chooses its tasks
 retries       the exceptions of `retry_on`
 signatures    what a task's functions take and return
+results       warns of a result that would arrive changed
+gate          keeps a revoked task from running
 start         what `receiver work` settles with Orbit before it starts
 worker        runs the tasks beside a receiver
 """

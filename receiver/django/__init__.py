@@ -15,7 +15,9 @@ backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`
 task_extension  lets the App find their backend
 task_apis     tells `django.tasks` from its backport
-migrations/   the receiver's tables, which `tables` creates
+migrations/   the versions of the receiver's tables
+tables        creates these tables
+models        is empty, but makes Django send the signals of `migrate` for this app
 under_test    the same tables in Django's tests
 """
 

@@ -8,12 +8,15 @@ outcome, record             no I/O: the possible outcomes, and the rows of an ev
 attempts                    for a function with its own rules for retries: its attempt, and its answers
 cause                       no I/O: the format in which Orbit keeps why an event has failed
 schema, statements          all tables of the receiver, and the SQL of the transaction
-event_sql, view_sql         all other SQL of the inbox and of the views, which `access` runs
+event_sql, view_sql         all other SQL of the inbox and of the views
+access                      helpers for SQL: read rows, page through them, and try again
 queries                     read-only queries for commands and the page
 logins                      which DSN gets its user and password from Django's backend
 state                       the receiver's notes in `receiver_state`
 body                        no I/O: the text of a stored event, whole or pruned
 retention                   no I/O: how long tasks are kept, and how a person writes that
+names                       no I/O: the receiver's default name, and the variable of its DSN
+outbox_errors               no I/O: what MySQL's errors mean for the INSERT into the outbox
 
 Nothing here knows the SDK.
 """

@@ -14,6 +14,7 @@ relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll
 replayed, changed     the tasks that a replay derives again, and those of them that had other arguments
+revocations, revoked  the row that revokes a task, and how a worker looks it up
 claims, rows          the SQL of the relay, and that of commands and pages
 """
 
