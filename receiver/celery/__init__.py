@@ -22,7 +22,9 @@ control        remote control, through a table
 large          keeps a large message in the application's database
 running        runs a message with Celery's tracer
 worker         follows the settings of Celery's worker, and sends its signals
-bootsteps      runs the application's own steps of that worker
+bootsteps      runs the application's own steps of that worker and of its consumer
+children       makes a child process look like one of Celery's pool
+printing       gives what a task prints to the log
 """
 
 from typing import TYPE_CHECKING

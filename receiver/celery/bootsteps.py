@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import logging
+import os
+from collections.abc import Sequence
 from typing import Any, Final
 
 from celery import bootsteps, signals
+from celery.utils.collections import AttributeDict
 from celery.utils.imports import symbol_by_name
 from celery.worker.components import Timer
+from celery.worker.consumer import Connection
 from celery.worker.heartbeat import Heart
 
 from orbit.runtime.exceptions import class_name, line_of
@@ -14,26 +19,32 @@ from orbit.runtime.logs import get_logger
 
 _log: Final = get_logger(__name__)
 
+_OF_WORKER: Final = Timer
+_OF_CONSUMER: Final = Connection
+"""A consumer has the worker's timer anyway. Its steps require the connection in order to start after it."""
 
-def can_run(step: Any) -> bool:
-    """Whether a step needs nothing of Celery's worker but its timer. There is no pool, no hub and no consumer here."""
+
+def can_run(step: Any, offered: type) -> bool:
+    """Whether a step needs no step of Celery but the `offered` one. There is no pool and no hub here."""
     step = symbol_by_name(step)
     if step.__module__.startswith("celery."):
-        return step is Timer
-    return all(map(can_run, step.requires))
+        return step is offered
+    if issubclass(step, bootsteps.ConsumerStep):  # nothing can consume from the outbox
+        return False
+    return all(can_run(one, offered) for one in step.requires)
 
 
 def left_out(celery: Any) -> list[str]:
     """Return the names of the application's steps that are not run."""
-    of_worker = [step for step in celery.steps["worker"] if not can_run(step)]
-    return sorted(symbol_by_name(step).name for step in (*of_worker, *celery.steps["consumer"]))
+    of_worker = [step for step in celery.steps["worker"] if not can_run(step, _OF_WORKER)]
+    of_consumer = [step for step in celery.steps["consumer"] if not can_run(step, _OF_CONSUMER)]
+    return sorted(symbol_by_name(step).name for step in (*of_worker, *of_consumer))
 
 
-class Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no types
-    """The timer, and the steps that can run. If they fail, the worker goes on, because its tasks need none of them."""
+class _Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no types
+    """If its steps fail, the worker goes on, because its tasks need none of them."""
 
-    def __init__(self, steps: Any, **_: object) -> None:
-        super().__init__([Timer, *filter(can_run, steps)])
+    order: Sequence[Any] = ()
 
     def apply(self, parent: Any, **options: object) -> None:
         """Create the steps."""
@@ -42,24 +53,83 @@ class Blueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery ships no
         except Exception as error:  # noqa: BLE001 - the application's steps can do anything
             _log_failure(error)
             parent.steps.clear()
-            Timer(parent).include(parent)
 
     def start(self, parent: Any) -> None:
-        """Start the steps and the heartbeat. This blocks for as long as the steps do."""
-        try:
-            super().start(parent)
-        except Exception as error:  # noqa: BLE001 - as above
-            _log_failure(error)
-        if signals.heartbeat_sent.receivers:
-            Heart(parent.timer, _NoEvents()).start()
+        """Start the steps, which can block. One that fails only stops those that require it, and so spares a probe."""
+        failed: set[Any] = set()
+        for step in self.order:
+            if not failed.isdisjoint(step.requires) or (step in parent.steps and not _starts(step, parent)):
+                failed.add(type(step))
+        parent.steps[:] = [step for step in parent.steps if type(step) not in failed]
+        self.state, self.started = bootsteps.RUN, len(parent.steps)  # or Celery would stop none of them
 
     def stop(self, parent: Any) -> None:
-        """Stop the steps and the timer. Celery logs what a step raises here."""
+        """Stop the steps. Celery logs what a step raises here."""
         try:
             super().stop(parent)
         except Exception as error:  # noqa: BLE001 - except in `close`
             _log_failure(error)
+
+
+class Blueprint(_Blueprint):
+    """The timer, the worker's steps that can run, and then those of its consumer."""
+
+    def __init__(self, steps: Any, **_: object) -> None:
+        super().__init__([Timer, *(step for step in steps if can_run(step, _OF_WORKER))])
+
+    def apply(self, parent: Any, **options: object) -> None:
+        """Create the steps and the consumer."""
+        super().apply(parent, **options)
+        if not hasattr(parent, "timer"):  # a step has failed before the timer was made
+            Timer(parent).include(parent)
+        parent.consumer = Consumer(parent)
+        parent.consumer.blueprint.apply(parent.consumer, **options)
+
+    def start(self, parent: Any) -> None:
+        """Start the steps and the heartbeat."""
+        super().start(parent)
+        parent.consumer.blueprint.start(parent.consumer)
+        if signals.heartbeat_sent.receivers:
+            Heart(parent.timer, _NoEvents()).start()
+
+    def stop(self, parent: Any) -> None:
+        """Stop the steps and the timer."""
+        consumer = parent.consumer
+        consumer.blueprint.stop(consumer)
+        super().stop(parent)
+        consumer.blueprint.send_all(consumer, "shutdown", propagate=False)
         parent.timer.stop()
+
+
+class Consumer:
+    """The parent of a consumer's steps, and `state.consumer` for remote commands. It has no pool."""
+
+    def __init__(self, worker: Any) -> None:
+        self.app = worker.app
+        self.controller = worker
+        self.hostname = worker.hostname
+        self.pid = os.getpid()
+        self.timer = worker.timer
+        self.task_consumer = AttributeDict(queues=[])
+        self.steps: list[Any] = []
+        self.blueprint = _Blueprint([step for step in self.app.steps["consumer"] if can_run(step, _OF_CONSUMER)])
+        logging.getLogger(Connection.__module__).setLevel(logging.WARNING)  # it would claim to have reached a broker
+
+    def connect(self) -> Any:
+        """Return the connection for Celery's step. It can send tasks, but not consume them."""
+        return self.app.connection_for_read()
+
+    def reset_rate_limits(self) -> None:
+        """Do nothing, because a task's `rate_limit` is read again for each call."""
+
+
+def _starts(step: Any, parent: Any) -> bool:
+    try:
+        step.start(parent)
+    except Exception as error:  # noqa: BLE001 - the application's steps can do anything
+        _log_failure(error)
+        return False
+    return True
 
 
 class _NoEvents:

@@ -6,7 +6,13 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,10 +28,10 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import bootsteps, counting, transactional
+from receiver.celery import bootsteps, children, counting, printing, transactional
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control.listener import Listener
-from receiver.celery.control.node import Consumer, Node
+from receiver.celery.control.node import Node
 from receiver.celery.messages import is_exactly_once
 from receiver.celery.running import Run, seconds
 from receiver.celery.tasks import tasks_of
@@ -65,13 +71,29 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
                 Run.hostname,
                 concurrency=options.concurrency,
                 pool_cls="prefork" if self._forks else "threads",
+                queues=[name for name in app.queues or () if name in celery.amqp.queues] or None,
+                loglevel=logging.root.level,
+                logfile=None,
                 use_eventloop=False,  # so that the timer gets a thread
             )
-        self.controller = self  # the sender of `worker_ready` has this member
+        # In Celery, the consumer sends `worker_ready`, so this sender has its members too.
+        self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
         self._set_up_pool(solo="solo" in pool, given_concurrency=options.concurrency)
         for what, todo in _not_offered(celery, pool, forks=self._forks):
             _log.warning("setting of Celery has no effect", setting=what, todo=todo)
-        signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=celery.conf)
+        self._finish_setup()
+        if self._forks:  # only once, because all children are copies of the process as it is now
+            signals.worker_before_create_process.send(sender=self)
+
+    def _finish_setup(self) -> None:
+        """Send `celeryd_after_setup`, and take the queues that its receivers have added or removed."""
+        app, queues = self._app, self.app.amqp.queues
+        before = set(queues.consume_from)
+        signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=self.app.conf)
+        added, removed = queues.consume_from.keys() - before, before - queues.consume_from.keys()
+        if app.queues or removed:
+            app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
+        self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
 
     def _set_up_pool(self, *, solo: bool, given_concurrency: int | None) -> None:
         if solo and not given_concurrency:
@@ -85,7 +107,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             registry.set_processes(True, most_tasks, most_bytes)
             registry.around_child = self._in_child
         elif solo:
-            signals.worker_process_init.send(sender=None)
+            signals.worker_process_init.send(sender=self.hostname)
 
     def stats(self) -> dict[str, object]:
         """Answer `celery inspect stats`. Celery would ask its own pool and consumer."""
@@ -111,17 +133,20 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         tracer = logging.getLogger("celery.app.trace")
         tracer.setLevel(tracer.level or logging.WARNING)  # below that, it logs each result
         about = {"loglevel": logging.root.level, "logfile": None, "format": self.app.log.format, "colorize": False}
-        if not signals.setup_logging.send(sender=None, **about):
+        self._has_own_logging = bool(signals.setup_logging.send(sender=None, **about))
+        if not self._has_own_logging:
             signals.after_setup_logger.send(sender=None, logger=logging.root, **about)
+            about["format"] = self.app.log.task_format
             signals.after_setup_task_logger.send(sender=None, logger=logging.getLogger("celery.task"), **about)
 
+    def _redirected(self) -> AbstractContextManager[None]:
+        """As in Celery, an application that sets up its logging alone also decides about its streams."""
+        return nullcontext() if self._has_own_logging else printing.redirected(self.app.conf)
+
     @contextmanager
-    def _in_child(self) -> Iterator[None]:
-        self.app.loader.init_worker_process()
-        signals.worker_process_init.send(sender=self.hostname)
-        with denied_join_result():
+    def _in_child(self, slot: int) -> Iterator[None]:
+        with children.as_pool_process(self.app, self.hostname, slot), self._redirected():
             yield
-        signals.worker_process_shutdown.send(sender=self.hostname, pid=os.getpid(), exitcode=0)
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
@@ -133,7 +158,8 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         try:
             async with remote_control, self._ready(shutdown):
-                yield
+                with self._redirected():
+                    yield
         finally:
             self.app.loader.shutdown_worker()
             await asyncio.to_thread(fresh_connections()(self.blueprint.stop), self)
@@ -146,7 +172,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             return nullcontext()
         app = self._app
         count_waiting = partial(counting.count_in_worker, app, settings)
-        node = Node(Consumer(self, app.queues or app.queue_names), tasks_of(app).gate.active, count_waiting)
+        node = Node(self.consumer, tasks_of(app).gate.active, count_waiting)
         # `shutdown` counts as no signal, or the SIGTERM that a supervisor sends next would cut the drain short.
         listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
         return listener.listening()
@@ -209,7 +235,8 @@ def _not_offered(celery: Any, pool: str, *, forks: bool) -> Iterator[tuple[str, 
     if bodies := sorted(task.name for task in timed if is_exactly_once(task)):
         yield f"time limits of {', '.join(bodies[:10])}", "with exactly_once, a task has about 4.7 s"
     if steps := bootsteps.left_out(celery):
-        yield f"bootsteps {', '.join(steps)}", "require only the timer, or use worker_ready and worker_shutdown"
+        todo = "require only the worker's timer or the consumer's connection, or use worker_ready and worker_shutdown"
+        yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
     yield from transactional.advice(celery)

@@ -36,8 +36,8 @@ class Registry:
         self.max_bytes_per_child: int | None = None
         self.keeps_programs = False
         """Whether the programs that finished tasks have left running outlive their child."""
-        self.around_child: Callable[[], AbstractContextManager[object]] = nullcontext
-        """A child enters it before its first task, and leaves it unless it is killed."""
+        self.around_child: Callable[[int], AbstractContextManager[object]] = nullcontext
+        """A child enters it with its slot before its first task, and leaves it unless it is killed."""
         self.gate: Gate | None = None
 
     @property

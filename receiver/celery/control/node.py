@@ -23,6 +23,7 @@ from receiver.celery.messages import received
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from receiver.celery.bootsteps import Consumer
     from receiver.celery.messages import Message
 
 
@@ -31,21 +32,6 @@ class Reply(NamedTuple):
 
     ticket: str
     text: str
-
-
-class Consumer:
-    """What the handlers find as `state.consumer`. It has no pool and no connection."""
-
-    def __init__(self, worker: Any, queue_names: Iterable[str]) -> None:
-        self.app = worker.app
-        self.controller = worker
-        self.hostname = worker.hostname
-        self.timer = worker.timer
-        known = worker.app.amqp.queues
-        self.task_consumer = AttributeDict(queues=[known[name] for name in sorted(queue_names) if name in known])
-
-    def reset_rate_limits(self) -> None:
-        """Do nothing, because a task's `rate_limit` is read again for each call."""
 
 
 class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types

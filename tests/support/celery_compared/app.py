@@ -8,7 +8,7 @@ from kombu import Exchange, Queue
 
 from tests.support.celery_compared.broker import BROKER
 from tests.support.celery_compared.option import Option
-from tests.support.celery_compared.probes import Probe
+from tests.support.celery_compared.probes import Probe, ProbeOfConsumer
 
 MEDIA = Exchange("media", type="topic")
 
@@ -17,7 +17,7 @@ def route_by_argument(name, args, kwargs, options, task=None, **_):
     return {"queue": "images"} if name == "where" and args == ("a picture",) else None
 
 
-app = Celery("compared", include=["tests.support.celery_compared.tasks"])
+app = Celery("compared", include=["tests.support.celery_compared.tasks", "tests.support.celery_compared.hooks"])
 app.conf.update(
     BROKER,
     result_backend=os.environ["COMPARED_REDIS"],
@@ -38,5 +38,6 @@ app.conf.update(
     beat_schedule={"often": {"task": "tick", "schedule": 0.5, "args": ["from beat"], "options": {"queue": "feeds"}}},
 )
 app.steps["worker"].add(Probe)
+app.steps["consumer"].add(ProbeOfConsumer)
 # A worker's own settings, such as worker_pool.
 app.conf.update(json.loads(os.environ.get("COMPARED_SETTINGS", "{}")))

@@ -1,4 +1,4 @@
-"""The two usual ways in which a worker keeps a file fresh for a liveness probe. Only the worker `probed` notes them."""
+"""The usual ways in which a worker keeps a file fresh for a liveness probe. Only the worker `probed` notes them."""
 
 from celery import bootsteps, signals
 
@@ -21,6 +21,23 @@ class Probe(bootsteps.StartStopStep):
     def stop(self, worker):
         self.ticking.cancel()
         note("probe", said="stopped")
+
+
+class ProbeOfConsumer(bootsteps.StartStopStep):
+    """Nautobot's."""
+
+    requires = ("celery.worker.consumer.connection:Connection",)
+    enabled = IS_PROBED
+
+    def start(self, consumer):
+        note("consumer's probe", said=f"started on {consumer.hostname}")
+        consumer.timer.call_repeatedly(0.5, note, ("tick of the consumer's probe",), priority=10)
+
+    def stop(self, consumer):
+        note("consumer's probe", said="stopped")
+
+    def shutdown(self, consumer):
+        note("consumer's probe", said="shut down")
 
 
 def _beat(**_):

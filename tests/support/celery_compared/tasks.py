@@ -122,6 +122,11 @@ def echo(value):
 
 
 @task()
+def describe(value):
+    return repr(value)
+
+
+@task()
 def length(*, of):
     return len(of)
 

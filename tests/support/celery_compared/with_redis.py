@@ -27,7 +27,15 @@ WITH_REDIS = {
         "ticks": True,
         "beats": True,
         "step": ["created", "started on probed@compared", "stopped"],
+        "consumer's step": ["started on probed@compared", "stopped", "shut down"],
     },
+    "what_hooks_find_in_the_worker": {
+        "options": ["hooked@compared ['hooked'] 2 None"],
+        "child": ["1 ForkPoolWorker-1 hooked@compared", "2 ForkPoolWorker-2 hooked@compared"],
+        "ready": ["hooked@compared True 2 ['hooked', 'of-this-host'] ['hooked', 'of-this-host']"],
+        "printed": ["<logs> ERROR printed by a task"],
+    },
+    "pickled_value_for_the_next_step": {"got": "{7: (1, 2)}"},
     "max_tasks_per_child": {
         "processes": [0, 0, 1, 1, 2],
         "signals of the first": ["worker_process_init", "worker_process_shutdown"],

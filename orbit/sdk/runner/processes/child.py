@@ -33,7 +33,7 @@ def serve(registry: Registry, links: Links, times: Times, slot: int) -> None:
     jobs, reader = links.jobs, Reader(links.jobs)
     with suppress(EOFError, ConnectionError):
         child = _Child(registry, reader.next(), links, OwnLimits(times, slot))
-        with registry.around_child():
+        with registry.around_child(slot):
             jobs.sendall(frame(os.getpid()))
             while (job := reader.next()) is not None:
                 jobs.sendall(frame(child.run(job)))

@@ -7,7 +7,7 @@ import os
 import signal
 import time
 
-from tests.support.celery_compared import tasks
+from tests.support.celery_compared import hooks, tasks
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.listeners import OF_WORKERS
 from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
@@ -48,8 +48,23 @@ def warm_shutdown_waits_for_a_long_task():
 def probes_of_a_bootstep_and_of_the_heartbeat():
     with worker("probed", "probed", "-c", "1", "-l", "info"):
         ticks, beats = (noted(what, 3, worker="probed") for what in ("tick of the probe", "heartbeat_sent"))
-    said = [one["said"] for one in notes(what="probe", worker="probed")]
-    return {"ticks": len(ticks) >= 3, "beats": len(beats) >= 3, "step": said}
+        noted("tick of the consumer's probe", 3, worker="probed")
+    said, of_consumer = ([one["said"] for one in notes(what=what)] for what in ("probe", "consumer's probe"))
+    return {"ticks": len(ticks) >= 3, "beats": len(beats) >= 3, "step": said, "consumer's step": of_consumer}
+
+
+@scenario
+def what_hooks_find_in_the_worker():
+    with worker("hooked", "hooked", "-c", "2", worker_redirect_stdouts_level="ERROR"):
+        ran(tasks.logs.apply_async(queue="of-this-host"))
+        noted("hook", 2, name="child")
+    return {name: sorted(one["found"] for one in notes(what="hook", name=name)) for name in hooks.NAMES}
+
+
+@scenario
+def pickled_value_for_the_next_step():
+    steps = tasks.echo.s({7: (1, 2)}).set(serializer="pickle") | tasks.describe.s().set(serializer="pickle")
+    return {"got": outcome(steps())}
 
 
 @scenario

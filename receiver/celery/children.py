@@ -1,0 +1,32 @@
+"""Make a child process look like one of Celery's prefork pool.
+
+Celery's `process_initializer` cannot be called for this, because it resets the signals that end a task on time.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import billiard
+from celery import platforms, signals
+from celery.result import denied_join_result
+
+
+@contextmanager
+def as_pool_process(celery: Any, hostname: str, slot: int) -> Iterator[None]:
+    """Name this process and send its signals. A child that replaces another has the same `slot`."""
+    # Applications choose a port, a device or a log file by these. Unlike Celery's, the process is no daemon, so that a
+    # task can have children.
+    for process in (billiard.current_process(), multiprocessing.current_process()):
+        vars(process).update(index=slot, _identity=(slot + 1,))
+        process.name = f"ForkPoolWorker-{slot + 1}"
+    platforms.set_mp_process_title("celeryd", hostname=hostname)
+    celery.loader.init_worker_process()
+    signals.worker_process_init.send(sender=hostname)
+    with denied_join_result():
+        yield
+    signals.worker_process_shutdown.send(sender=hostname, pid=os.getpid(), exitcode=0)
