@@ -56,7 +56,10 @@ async def test_later_tasks_overtake_a_reminder_until_it_is_due_and_at_most_for_a
     assert sent == ["five-minutes", "next-year", "now"]
 
 
-async def test_reminders_are_only_late_if_the_relay_stops_or_passes_them_over_for_an_hour(application, receiver):
+async def test_reminders_are_only_late_if_the_relay_stops_or_passes_them_over_for_an_hour(
+    application, receiver, monkeypatch
+):
+    monkeypatch.setattr(rows, "LEASE_S", 7200)
     lane = receiver.lane()
 
     async def behind_min():
@@ -71,10 +74,12 @@ async def test_reminders_are_only_late_if_the_relay_stops_or_passes_them_over_fo
     assert await behind_min() == 10
     await send_one()
     assert await behind_min() == 0
-    await claim(application, lane, 1)
+    (held,) = await claim(application, lane, 1)
+    await application.sql(
+        "UPDATE receiver_outbox SET due_at = ADDTIME(due_at, '1:00') WHERE operation_key = %s", held.key
+    )
     assert await behind_min() == 0
-    await send_one()
-    await application.sql("DELETE FROM receiver_outbox WHERE state = 'waiting' AND due_at > created_at")
+    await application.sql("DELETE FROM receiver_outbox WHERE operation_key = %s", held.key)
     await age(application, 55)
     assert await behind_min() == 55
     await send_one()
