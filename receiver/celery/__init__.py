@@ -4,13 +4,18 @@ transport      takes the messages that Celery publishes
 declared       its answer to the declaration of a queue
 counting       counts the tasks that wait in a queue
 writing        finds the transaction for a message
+sessions       writes with the session or connection of `joining`
 transactional  the option with which a task commits at once
 outages        lets a running task and beat wait for MySQL
+django_results  lets django-celery-results wait for MySQL too
+in_tests       tells a project whose tests expect a broker in memory what to set
 uncommitted    warns of a task that `joining` has lost
 messages       a message as a task of Orbit, and back
+envelope       leaves the unused members out of a stored message
 steps          recognises a step that Celery publishes again
 failures       what the exception of an exactly_once body means
 values         carries such a body's return value to its announcement
+quiet          decides whether anybody would hear the announcement of such a body's success
 extension      what an App asks of Celery
 apps           finds Celery's app, and the App that runs its tasks
 tasks          gives that App a handler for each task, and functions for their results
@@ -20,6 +25,7 @@ gate           drops revoked tasks, terminates running ones, and limits rates
 rates          the turns of tasks with a rate limit
 control        remote control, through a table
 large          keeps a large message in the application's database
+bodies         reads such a message again, where its task runs
 running        runs a message with Celery's tracer
 worker         follows the settings of Celery's worker, and sends its signals
 bootsteps      runs the application's own steps of that worker and of its consumer
