@@ -77,7 +77,8 @@ class Login:
         # Leave time to try the last password. Without one, only the answer can help.
         if limit_s := min(call.left_s, left_s / 2 if self._last.password else left_s):
             with suppress(TimeoutError):
-                await asyncio.wait_for(asyncio.wrap_future(call.ended), limit_s)
+                async with asyncio.timeout(limit_s):
+                    await asyncio.wrap_future(call.ended)
         return self._last
 
     @property

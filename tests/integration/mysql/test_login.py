@@ -89,6 +89,22 @@ async def test_connections_at_the_same_time_share_one_call(source):
     assert (found.user, found.password, found.ssl.mode, source.calls) == ("other", "token", SSLMode.REQUIRED, 1)
 
 
+async def test_a_cancellation_that_arrives_with_the_answer_is_not_lost(source):
+    dsn, deadline = PLAIN.following(source, "the service"), asyncio.get_running_loop().time() + 60
+    source.text = PLAIN.render()
+    source.open.clear()
+    waiting = asyncio.create_task(dsn.before(deadline))
+    await asyncio.sleep(0)
+    source.open.set()
+    for thread in threading.enumerate():
+        if thread.name == "mysql-login":
+            thread.join()  # now the loop has the answer, but has not passed it on
+    await asyncio.sleep(0)
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    assert waiting.cancelled()
+
+
 async def test_a_fork_inherits_no_lock_of_a_running_call():
     lock, entered, forking = threading.Lock(), threading.Event(), threading.Event()
 
