@@ -272,6 +272,7 @@ WITH_REDIS = {
     "huge_argument": {"got": 600000},
     "huge_mail_with_a_retry": {"whole": True},
     "huge_message_below_16_mib": {"whole": True},
+    "huge_header": {"got": 1},
     "huge_message_above_16_mib": {"whole": True},
     "huge_result": {"got": 600000},
     "first_protocol": {"got": 9, "rows": ["1 + 8"]},

@@ -83,6 +83,11 @@ DIFFERENCES = {
         "mails()": ([ANY, ANY, "task_postrun SUCCESS"], []),
         "state of mails()": ("SUCCESS", "PENDING"),
     },
+    "huge_header": {
+        "got": (1, "raises InvalidRequest"),
+        "echo[1]": (succeeded([1], 1), []),
+        "state of echo[1]": ("SUCCESS", "PENDING"),
+    },
     "first_protocol": {
         "got": (9, "raises NotOffered"),
         "add(1, 8)": (succeeded([1, 8], 9), []),

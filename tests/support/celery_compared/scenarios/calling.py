@@ -90,6 +90,11 @@ def huge_message_above_16_mib():
 
 
 @scenario
+def huge_header():
+    return {"got": attempt(lambda: outcome(tasks.echo.apply_async([1], headers={"dump": "x" * 20_000_000})))}
+
+
+@scenario
 def huge_result():
     return {"got": len(outcome(tasks.repeat.delay("x", 600_000))["text"])}
 
