@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -27,12 +28,19 @@ def redirected(conf: Any) -> Iterator[None]:
         return
     proxy = LoggingProxy(get_logger("celery.redirected"), conf.worker_redirect_stdouts_level)
     # The setting is on by default. Unless the application has chosen it, nothing may vanish: a program may be reading
-    # stdout, and the log's level may be too high. A person at a terminal needs no second copy.
+    # stdout, and the log's level may be too high. But a terminal or a journal that has both streams needs no copy.
     is_chosen = any(name.lower().endswith("redirect_stdouts") for name in conf.without_defaults())
     keeps_stderr = not is_chosen and not proxy.logger.isEnabledFor(proxy.loglevel)
-    keeps_stdout = keeps_stderr or (not is_chosen and not (sys.stdout and sys.stdout.isatty()))
+    keeps_stdout = keeps_stderr or (not is_chosen and not _streams_are_one_file())
     with _replaced("stdout", proxy, keeps=keeps_stdout), _replaced("stderr", proxy, keeps=keeps_stderr):
         yield
+
+
+def _streams_are_one_file() -> bool:
+    try:
+        return os.path.sameopenfile(1, 2)
+    except OSError:  # one is closed
+        return False
 
 
 @contextmanager

@@ -68,13 +68,10 @@ def value_in(end: Mapping[str, Any], conf: Any) -> object:
 def _common_form(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool) -> Form:
     """A value that the backend cannot store fails here, while the body can still be rolled back."""
     try:
-        form = _form(value, conf.result_serializer)
+        return _form(value, conf.result_serializer)
     except EncodeError:
         if is_stored:
             raise
-    else:
-        if form["type"] in _readable(conf):
-            return form
     for name in of_steps:
         with suppress(EncodeError):
             return _form(value, name)
@@ -103,11 +100,8 @@ def _can_replace(form: Form, common: Form, conf: Any, *, is_stored: bool) -> boo
 
 
 def _readable(conf: Any) -> set[str]:
-    """Return the content types that an announcement may have. A pickle runs code, so a setting must accept it."""
-    readable: set[str] = serialization.prepare_accept_content([*conf.accept_content, "json"])
-    (of_results,) = serialization.prepare_accept_content([conf.result_serializer])
-    if of_results != _PICKLE or _accepted(["pickle"], conf.result_accept_content or ()):
-        readable.add(of_results)
+    """Return the content types that an announcement may have. Those of 0.6.0 have that of `result_serializer`."""
+    readable: set[str] = serialization.prepare_accept_content([*conf.accept_content, conf.result_serializer, "json"])
     return readable
 
 

@@ -1,10 +1,13 @@
 """What an application finds in Celery's worker: a consumer's steps, redirected output, signals and named children."""
 
 import signal
+import subprocess
+import sys
 from asyncio import to_thread
 
 import pytest
 
+from tests.support.checkout import ROOT
 from tests.support.processes.waiting import until
 from tests.support.receiver import celery_hooked as hooked
 from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
@@ -19,12 +22,16 @@ def journal(tmp_path):
 
 
 @pytest.fixture
-def work(tmp_path, node, credentials, receiver, shop, monkeypatch):
+def variables(tmp_path, node, credentials, receiver, shop, monkeypatch):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
     made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
-    made |= {"RECEIVER_HANDLER": f"{hooked.__name__}:app", "CELERY_HOOKED": str(tmp_path / "journal")}
+    return made | {"RECEIVER_HANDLER": f"{hooked.__name__}:app", "CELERY_HOOKED": str(tmp_path / "journal")}
+
+
+@pytest.fixture
+def work(variables):
     return lambda *options, **settings: ReceiverProcess(
-        "work", "-c", "2", *options, variables=made | {"CELERY_HOOKED_SETTINGS": repr(settings)}
+        "work", "-c", "2", *options, variables=variables | {"CELERY_HOOKED_SETTINGS": repr(settings)}
     )
 
 
@@ -52,7 +59,9 @@ async def test_a_consumers_probe_runs_and_signals_and_children_are_as_in_celery(
     ("pool", "settings", "on_stdout"),
     [
         ("--processes", {}, ["a record", "bytes", "in a body", "to stdout"]),
-        ("--threads", {"CELERY_WORKER_REDIRECT_STDOUTS": True}, ["a record", "bytes"]),
+        pytest.param(
+            "--threads", {"CELERY_WORKER_REDIRECT_STDOUTS": True}, ["a record", "bytes"], marks=pytest.mark.long
+        ),
     ],
 )
 async def test_what_a_task_prints_is_logged_with_its_id(work, journal, pool, settings, on_stdout):
@@ -77,3 +86,20 @@ async def test_what_is_not_logged_stays_on_its_stream(work, journal, settings):
         await process.logged(outcome("applied"))
         assert await stdout_of(process) == ["a record", "bytes", "to stdout"]
     assert (journal("job"), "to stderr" in process.noise) == ([], True)
+
+
+@pytest.mark.long
+async def test_a_journal_that_has_both_streams_gets_the_text_once(variables, tmp_path):
+    await to_thread(hooked.prints.delay)
+    both, command = tmp_path / "both", [sys.executable, "cmd/receiver", "work", "-c", "1"]
+    variables |= {"CELERY_HOOKED_SETTINGS": "{}"}
+    with (
+        both.open("w") as file,
+        subprocess.Popen(command, cwd=ROOT, env=variables, stdout=file, stderr=file) as process,
+    ):
+        try:
+            await until(lambda: "event applied" in both.read_text())
+        finally:
+            process.terminate()
+            await to_thread(process.wait)
+    assert both.read_text().count("to stdout") == 1

@@ -119,7 +119,7 @@ async def test_a_value_that_the_next_step_cannot_take_fails_the_task(observe):
 
 
 def conf(**given):
-    return SimpleNamespace(**{"result_serializer": "json", "result_accept_content": None} | given)
+    return SimpleNamespace(**{"result_serializer": "json"} | given)
 
 
 def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
@@ -128,13 +128,11 @@ def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
     assert values.value_in(end, conf(accept_content=["json"])) == {"7": [1, 2]}
 
 
-def test_a_result_serializer_alone_does_not_accept_pickle():
-    writing_only = conf(result_serializer="pickle", accept_content=["json"])
-    end = values.end_with(PAIRS, writing_only, ["json"], is_stored=True, is_passed_on=False)
-    assert values.value_in(end, writing_only) == PAIRS
+def test_a_pickle_is_only_read_if_a_setting_names_it():
     pickled = {"type": "application/x-python-serialize", "encoding": "binary", "value": b64encode(pickle.dumps(1))}
+    assert values.value_in(pickled, conf(result_serializer="pickle", accept_content=["json"])) == 1
     with pytest.raises(ContentDisallowed):
-        values.value_in(pickled, writing_only)
+        values.value_in(pickled, conf(accept_content=["json"]))
 
 
 def test_an_older_release_finds_its_own_form_and_a_replay_its_digest():
