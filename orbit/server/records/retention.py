@@ -72,7 +72,7 @@ OLD: Final = compile_statement(
 )
 """A page of tasks in one state that have not changed since a time, the oldest first."""
 _DELIVERIES_OF_TASK: Final = (
-    f"FROM {events} AS e STRAIGHT_JOIN {subscriptions} AS s ON s.queue_id = e.queue_id"
+    f"FROM {events} AS e FORCE INDEX (uq_events_version) STRAIGHT_JOIN {subscriptions} AS s ON s.queue_id = e.queue_id"
     f" STRAIGHT_JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)"
     " ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id WHERE e.task_id = t.task_id"
 )
@@ -98,13 +98,22 @@ def _length(column: str) -> str:
     return f"COALESCE(OCTET_LENGTH({column}), 0)"
 
 
-_OF_ATTEMPTS: Final = "AS x ON x.attempt_id = a.attempt_id WHERE a.task_id = t.task_id"
+def _of_attempts(table: Table, index: str) -> str:
+    return f"{_ATTEMPTS} STRAIGHT_JOIN {table} AS x FORCE INDEX ({index}) ON x.attempt_id = a.attempt_id {_OF_TASK}"
+
+
+# With the statistics of a young table, MySQL would read all its rows for each task.
+_ATTEMPTS: Final = f"{attempts} AS a FORCE INDEX (uq_attempts_epoch)"
+_OF_TASK: Final = "WHERE a.task_id = t.task_id"
 _SIZES_IN_OTHER_TABLES: Final = (
-    (_length("event"), f"{events} WHERE task_id = t.task_id"),
-    (_length("a.result"), f"{attempts} AS a WHERE a.task_id = t.task_id"),
-    (_length("x.result"), f"{attempts} AS a STRAIGHT_JOIN {evidence} {_OF_ATTEMPTS}"),
-    (_length("x.receipt"), f"{attempts} AS a STRAIGHT_JOIN {worker_receipts} {_OF_ATTEMPTS}"),
-    (f"{_length('details')} + {_length('evidence')}", f"{audit} WHERE object_id = t.task_id"),
+    (_length("event"), f"{events} FORCE INDEX (uq_events_version) WHERE task_id = t.task_id"),
+    (_length("a.result"), f"{_ATTEMPTS} {_OF_TASK}"),
+    (_length("x.result"), _of_attempts(evidence, "PRIMARY")),
+    (_length("x.receipt"), _of_attempts(worker_receipts, "ix_worker_receipts_report")),
+    (
+        f"{_length('details')} + {_length('evidence')}",
+        f"{audit} FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id",
+    ),
 )
 _ROW_BYTES: Final = 256
 """About what the ids, times and digests of a row take."""
