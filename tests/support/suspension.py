@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from orbit.runtime import lease_clock
 from orbit.sdk.session.channel import Channel
+from tests.support.timeouts import turns
 
 if TYPE_CHECKING:
     import pytest
@@ -25,18 +26,12 @@ async def let_pass(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     Tasks that need no socket or thread do what they can before and after. `time.monotonic()` and the timers of the
     event loop do not move; for those, see `timeouts.py`. A WebSocket that is silent for `read_idle_s` ends.
     """
-    await _turns()
+    await turns()
     before = lease_clock.time.monotonic
     monkeypatch.setattr(lease_clock, "time", SimpleNamespace(monotonic=lambda: before() + seconds))
     suspend(monkeypatch, seconds)
     # These two would look at the clock by themselves, but only once a second.
     for timer in list(asyncio.get_running_loop().timers()):
         if isinstance(getattr(timer.handle._callback, "__self__", None), lease_clock.Alarm | Channel):
-            timer.handle._run()
-            timer.handle.cancel()
-    await _turns()
-
-
-async def _turns() -> None:
-    for _ in range(100):
-        await asyncio.sleep(0)
+            timer.end()
+    await turns()

@@ -28,15 +28,28 @@ if TYPE_CHECKING:
 
     from toxiproxy.common.faults import Armed
 
+_ROUNDING_S = 1e-6
+
 
 class Timer(NamedTuple):
     handle: asyncio.TimerHandle
     readings: tuple[float, ...]
-    """The last times that were read from the loop's clock. The timer's end was computed from one of them."""
+    """The last times that were read from the loop's clock, the newest at the end."""
+    is_deadline: bool
+    """Whether it was given its end, as `asyncio.timeout` does it, and not its length, as `asyncio.sleep` does it."""
 
     def lasts(self, seconds: float) -> bool:
-        # A budget is handed on as the time that is left of it, so its timer is a little shorter.
-        return any(0.95 * seconds <= self.handle.when() - now <= seconds + 1e-6 for now in self.readings)
+        end = self.handle.when()
+        # Only an exact match shows that the end was computed from a reading. After a stall, an older one has any age.
+        if any(abs(end - now - seconds) < _ROUNDING_S for now in self.readings):
+            return True
+        # A budget is handed on as the time that is left of it, so its deadline is a little nearer. A pause gets no such
+        # allowance: a node's background work pauses for random times, which would now and then pass for the limit.
+        return self.is_deadline and 0.95 * seconds <= end - self.readings[-1] <= seconds
+
+    def end(self) -> None:
+        self.handle._run()
+        self.handle.cancel()
 
 
 class RecordingLoop(asyncio.SelectorEventLoop):
@@ -54,10 +67,19 @@ class RecordingLoop(asyncio.SelectorEventLoop):
 
     def call_at(self, when, callback, *args, context=None):
         handle = super().call_at(when, callback, *args, context=context)
+        self._record(Timer(handle, tuple(self._readings), is_deadline=True))
+        return handle
+
+    def call_later(self, delay, callback, *args, context=None):
+        now = self.time()
+        handle = super().call_at(now + delay, callback, *args, context=context)
+        self._record(Timer(handle, (now,), is_deadline=False))
+        return handle
+
+    def _record(self, timer: Timer) -> None:
         if len(self._timers) > self._forget_at:
             self._forget_at = 2 * len(self.timers()) + 100
-        self._timers.append(Timer(handle, tuple(self._readings)))
-        return handle
+        self._timers.append(timer)
 
     def timers(self) -> list[Timer]:
         now = super().time()
@@ -71,7 +93,7 @@ async def time_limit_runs(seconds: float, *, count: int = 1) -> list[Timer]:
     assert isinstance(loop, RecordingLoop)
     give_up_at = loop.time() + DEADLINE_S
     while len(found := [one for one in loop.timers() if one.lasts(seconds)]) != count:
-        assert loop.time() < give_up_at, f"{len(found)} limits of {seconds} s are running instead of {count}"
+        assert loop.time() < give_up_at, f"{len(found)} limits of {seconds} s are running instead of {count}: {found}"
         await asyncio.sleep(0.002)
     return found
 
@@ -82,8 +104,27 @@ async def time_out(seconds: float, *, count: int = 1) -> None:
     Call it when the operation is known to be stuck. Healthy operations with the same limit then end by themselves.
     """
     for one in await time_limit_runs(seconds, count=count):
-        one.handle._run()
-        one.handle.cancel()
+        one.end()
+
+
+async def fast_forward(seconds: float) -> None:
+    """End every timer that would end within this time, and let tasks do all that needs no socket and no thread.
+
+    What has happened afterwards happens within that time, on any machine. Timers that begin meanwhile are not ended.
+    """
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, RecordingLoop)
+    horizon = loop.time() + seconds
+    for one in sorted(loop.timers(), key=lambda one: one.handle.when()):
+        if one.handle.when() <= horizon and not one.handle.cancelled():
+            one.end()
+    await turns()
+
+
+async def turns() -> None:
+    """Let tasks do all that needs no socket, no thread and no time."""
+    for _ in range(100):
+        await asyncio.sleep(0)
 
 
 @asynccontextmanager
