@@ -10,6 +10,7 @@ import pytest
 
 from orbit.runtime import lease_clock
 from tests.support.suspension import suspend
+from tests.support.timeouts import fast_forward
 
 
 def test_it_equals_the_monotonic_clock_until_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -29,7 +30,7 @@ def test_it_equals_the_monotonic_clock_until_the_machine_is_suspended(monkeypatc
     assert (since(), lease_clock.monotonic_that_goes_on()()) == pytest.approx((107, 7))
 
 
-async def test_an_alarm_rings_soon_after_the_machine_has_woken_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_alarm_rings_a_second_after_the_machine_has_woken_up(monkeypatch: pytest.MonkeyPatch) -> None:
     rung = asyncio.Event()
     lease_clock.Alarm(lease_clock.now() + 3_600, rung.set)
     cancelled = lease_clock.Alarm(lease_clock.now() + 3_600, rung.clear)
@@ -39,10 +40,11 @@ async def test_an_alarm_rings_soon_after_the_machine_has_woken_up(monkeypatch: p
 
     suspend(monkeypatch, 3_600)
 
-    await asyncio.wait_for(rung.wait(), 30)
+    await fast_forward(1)
+    assert rung.is_set()
 
 
-async def test_a_sleep_ends_soon_after_the_machine_has_woken_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_sleep_ends_a_second_after_the_machine_has_woken_up(monkeypatch: pytest.MonkeyPatch) -> None:
     sleeping = asyncio.create_task(lease_clock.sleep(3_600))
     cancelled = asyncio.create_task(lease_clock.sleep(3_600))
     await asyncio.sleep(0)
@@ -50,7 +52,9 @@ async def test_a_sleep_ends_soon_after_the_machine_has_woken_up(monkeypatch: pyt
 
     suspend(monkeypatch, 3_600)
 
-    await asyncio.wait_for(sleeping, 30)
+    await fast_forward(1)
+    assert sleeping.done()
+    await sleeping
     await asyncio.wait([cancelled])
 
 

@@ -22,6 +22,7 @@ from orbit.sdk import Credentials, OrbitClient
 from orbit.sdk.errors import Disconnected, HTTPError, InvalidResponse, TransportError
 from orbit.sdk.session.channel import Channel
 from tests.support.suspension import suspend
+from tests.support.timeouts import fast_forward
 from tests.support.wire.tls import Authority
 
 TOKEN = Secret("orbit_canary_6e1d2c3b5a69788796a5b4c3d2e1f003")
@@ -334,21 +335,33 @@ async def test_a_connection_cut_without_a_close_has_no_code() -> None:
         assert caught.value.close_code is None
 
 
-@pytest.mark.parametrize("message_waits", [False, True])
-async def test_a_connection_from_before_the_machine_was_suspended_is_ended(
-    monkeypatch: pytest.MonkeyPatch, message_waits: bool
+@pytest.mark.parametrize("has_waited", [False, True])
+async def test_a_connection_from_before_the_machine_was_suspended_is_ended_within_a_second(
+    monkeypatch: pytest.MonkeyPatch, has_waited: bool
 ) -> None:
-    """The other side may have given it up, and a message that waits in it may be of any age."""
+    """The other side may have given it up."""
     async with server() as port:
         channel = await dial(port)
-        if message_waits:
-            await channel.send(b"old")
         receiving = asyncio.create_task(channel.receive())
         await asyncio.sleep(0)
+        if has_waited:
+            await fast_forward(1)
+        assert not receiving.done()
         suspend(monkeypatch, 40)
-        # The promise is a second. Without it, this would take until nothing was received for 60 s.
+        await fast_forward(1)
+        assert receiving.done()
         with pytest.raises(Disconnected, match="the machine was suspended"):
-            await asyncio.wait_for(receiving, 20)
+            await receiving
+
+
+async def test_a_message_from_before_the_machine_was_suspended_is_not_returned(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may be of any age."""
+    async with server() as port:
+        channel = await dial(port)
+        await channel.send(b"old")
+        suspend(monkeypatch, 40)
+        with pytest.raises(Disconnected, match="the machine was suspended"):
+            await asyncio.wait_for(channel.receive(), WAIT_S)
 
 
 async def test_closing_is_bounded_when_the_other_end_does_not_answer() -> None:
