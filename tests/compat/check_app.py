@@ -19,7 +19,7 @@ FINISHED = ("kept", "lost")
 ORDERS = (*FINISHED, "in-orbit", "in-outbox")
 OUTBOX = "SELECT operation_key, request, request_sha256, state, task_id, created_at FROM receiver_outbox ORDER BY 1"
 
-for_data = pytest.mark.parametrize("release", since(FIRST_WITH_APP), indirect=True)
+for_data = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_APP)), indirect=True)
 
 
 def prepare(shop):

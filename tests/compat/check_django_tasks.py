@@ -7,11 +7,11 @@ import pytest
 
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, TODAY, since
+from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, TODAY, for_programs, since
 
 PYTHON = TODAY.root / ".cache/django-newest/bin/python"
 
-pytestmark = pytest.mark.parametrize("release", since(FIRST_WITH_APP), indirect=True)
+pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_APP)), indirect=True)
 
 
 def tell(site, *arguments):

@@ -3,7 +3,7 @@ import json
 
 import pytest
 
-from tests.compat.databases import new_database
+from tests.compat.databases import database_for_embedded, new_database
 from tests.compat.releases import PROGRAMS, RELEASES, extract, for_programs
 
 
@@ -33,6 +33,7 @@ def observe(mysql):
     @functools.cache
     def observe(tree, program, *arguments):
         environ = {name: new_database(mysql).render() for name in ("ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN")}
+        environ["SHOP_DSN"] = database_for_embedded(mysql).render()
         return json.loads(tree.run(environ, PROGRAMS / program, *arguments))
 
     return observe

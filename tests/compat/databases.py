@@ -12,6 +12,10 @@ def new_database(mysql):
     return mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES)
 
 
+def database_for_embedded(mysql):
+    return mysql.create_account(mysql.create_database("compat"), [*PLATFORM_PRIVILEGES, "DROP"])
+
+
 def query(dsn, sql):
     url = urlsplit(dsn.render())
     with (

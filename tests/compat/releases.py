@@ -38,6 +38,7 @@ RELEASES = {
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
 FIRST_WITH_CELERY = "42c83482"
+FIRST_EMBEDDED = "63de22ce"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"

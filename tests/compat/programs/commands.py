@@ -358,13 +358,46 @@ def administration(sh):
     sh("orbit task list # revoked", ORBIT_CREDENTIALS_FILE=str(sh.folder / "second.json"))
 
 
+async def send(kind):
+    import embedded_shop  # only some versions can
+
+    print(embedded_shop.send(kind, kind))
+
+
+def embedded(sh):
+    """Celery's tasks, in a database of their own. At the end, its Orbit becomes a separate one."""
+    if not sh.has("receiver init --embedded"):
+        return
+    for name in ("ORBIT_URL", "ORBIT_CREDENTIALS_FILE", "ORBIT_SUBSCRIPTION_ID", "RECEIVER_HANDLER", PLATFORM):
+        os.environ.pop(name, None)
+    sh("receiver init --embedded # it has had a separate Orbit")
+    os.environ.update({INBOX: os.environ["SHOP_DSN"], "SHOP_BACKEND": str(sh.folder)})
+    sh("receiver init --embedded --switch")
+    sql(INBOX, "CREATE TABLE runs (name TEXT, version TEXT)")
+    for kind in ("fails", "retries"):
+        sh.values[kind] = done(sh.program(send, kind))
+    running = sh.start("receiver work --app embedded_shop:app --hostname shop@compat --loglevel warning")
+    until(lambda: sql(INBOX, "SELECT COUNT(*) FROM orbit_deliveries WHERE state = 'ACKED'") == [3], "the results")
+    running.stop()
+    sh("orbit task show $fails")
+    sh("orbit task history $retries")
+    sh("receiver show task $retries")
+    sh("receiver status # embedded")
+    sh("receiver quarantine resubmit --all", RECEIVER_HANDLER="embedded_shop:app")
+    sh("receiver init --separate")
+    sh("orbit-admin adopt # with other tables", ORBIT_MYSQL_DSN=os.environ[INBOX])
+    others = (table for table in sql(INBOX, "SHOW TABLES") if "orbit_" not in table)
+    sql(INBOX, f"DROP TABLE {', '.join(others)}")
+    sh("orbit-admin adopt", ORBIT_MYSQL_DSN=os.environ[INBOX])
+
+
 def main():
     with Shell() as sh:
         sh.values["unknown"] = "0" * 32
         node = install(sh)
         for name in ("held", "consumed"):
             sh.values[name] = done(sh.program(subscribe))
-        for part in (tasks, queues, subscriptions, receiver, outbox, worker, schedules, administration):
+        for part in (tasks, queues, subscriptions, receiver, outbox, worker, schedules, administration, embedded):
             part(sh)
             if part.__name__ in sys.argv[1:]:
                 break
