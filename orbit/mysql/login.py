@@ -7,6 +7,7 @@ runs in a thread, and nobody waits for it without a deadline. Its last answer th
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
 import os
 import threading
@@ -112,7 +113,7 @@ class Login:
         else:
             if self._calls and self._calls[-1].deadline > call.deadline:
                 return  # the answer to a later call must not be replaced by this older one
-            if self._logs_changes and (found.user, found.password) != (self._last.user, self._last.password):
+            if self._logs_changes and not hmac.compare_digest(_account(found), _account(self._last)):
                 _log.info("%s: has a new user or password; new connections use it", self._source)
             self._last, self._failure = found, ""
         finally:
@@ -122,6 +123,10 @@ class Login:
         if failure != self._failure:
             self._failure = failure
             _log.warning("%s; connecting with the earlier user and password", failure)
+
+
+def _account(dsn: DSN) -> bytes:
+    return f"{dsn.user}\0{dsn.password}".encode(errors="surrogatepass")
 
 
 _all: Final[WeakSet[Login]] = WeakSet()

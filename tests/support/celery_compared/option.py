@@ -15,7 +15,7 @@ WITHOUT = {
     # A body keeps its limit for arguments, which `huge_argument` shows.
     *("mails", "joins", "measures"),
     # A body that has begun is repeated as a result, which no revocation stops.
-    "retries_later",
+    *("retries_later", "reminds"),
 }
 
 

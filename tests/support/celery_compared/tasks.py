@@ -501,6 +501,18 @@ def each_second(number):
     note("each_second", at=time.time())
 
 
+@task(rate_limit="30/m")
+def every_two_seconds(number):
+    return number
+
+
+@task(bind=True)
+def reminds(self):
+    write(f"run {self.request.retries}")
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
 @task(rate_limit="1/h")
 def each_hour(number):
     write(number)

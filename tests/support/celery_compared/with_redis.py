@@ -87,6 +87,8 @@ WITH_REDIS = {
     "logs_are_whole": {"second line": True, "error's message": True, "traceback": True, "with the id": [True, True]},
     # Revoking
     "revoke_outlasts_a_restart": {"rows": ["1 + 1"]},
+    "revoke_and_use_the_id_again": {"rows": ["run 0", "run 1"]},
+    "revoke_a_line_of_tasks_with_a_rate_limit": {"next": 60},
     "revoke_a_reminder": {"revoke": None, "got": REVOKED, "rows": []},
     "revoke_shows_before_the_task_is_due": {"state": "REVOKED"},
     "revoke_between_retries": {"got": REVOKED, "rows": ["run 0"]},

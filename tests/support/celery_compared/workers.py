@@ -26,8 +26,10 @@ _STARTING = threading.Semaphore(2)
 
 @contextmanager
 def program(name, *arguments, settings=None):
-    """Run Python until the context ends with SIGTERM."""
-    environ = os.environ | {"COMPARED_WORKER": name, "COMPARED_SETTINGS": json.dumps(settings or {})}
+    """Run Python until the context ends with SIGTERM. Settings in capitals are environment variables."""
+    variables = {key: value for key, value in (settings or {}).items() if key.isupper()}
+    settings = {key: value for key, value in (settings or {}).items() if key not in variables}
+    environ = os.environ | variables | {"COMPARED_WORKER": name, "COMPARED_SETTINGS": json.dumps(settings)}
     with (FOLDER / f"{name}.log").open("wb") as log:
         process = spawn([sys.executable, *arguments], environ=environ, stdout=log, stderr=log, with_group=True)
     try:

@@ -3,10 +3,14 @@
 Tasks are terminated in the queue `feeds`, because Celery takes a later crash of the same child for a termination too.
 """
 
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import celery
 
 from tests.support.celery_compared import tasks
 from tests.support.celery_compared.app import app
+from tests.support.celery_compared.broker import ON_OUTBOX
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.notes import note, noted, notes
 from tests.support.celery_compared.observe import outcome, ran, ready, run_or_discarded
@@ -33,6 +37,34 @@ def revoke_outlasts_a_restart():
         wait_for_broadcasts("before-restart")
     with worker("after-restart", "restarted", "-c", "1"):
         return {"got": outcome(run_or_discarded(result))}
+
+
+@scenario
+def revoke_and_use_the_id_again():
+    with worker("forgetful", "forgetful", "-c", "1", CELERY_WORKER_REVOKE_EXPIRES="1"):
+        app.control.revoke("reminder-7")
+        wait_for_broadcasts("forgetful")
+        ready(app.AsyncResult("reminder-7"))
+        expired_at = time.time() + 2
+        wait_until(lambda: time.time() > expired_at, "the revocation to expire")
+        if not ON_OUTBOX:  # Celery only forgets when another worker greets it
+            wait_until(lambda: app.control.inspect(["forgetful@compared"], timeout=3).hello("new"), "its answer")
+        ran(tasks.reminds.apply_async(task_id="reminder-7", queue="forgetful"), times=2)
+    return {}
+
+
+@scenario
+def revoke_a_line_of_tasks_with_a_rate_limit():
+    def send():  # in another thread, so that nobody compares how many of these have run
+        return [tasks.every_two_seconds.apply_async([number], queue="lined-up").id for number in range(60)]
+
+    with worker("lined-up", "lined-up", "-c", "1", worker_prefetch_multiplier=2), ThreadPoolExecutor(1) as thread:
+        line = thread.submit(send).result()
+        noted("task_postrun", 2, task="every_two_seconds")
+        app.control.revoke(line)
+        wait_for_broadcasts("lined-up")
+        # The line would take longer than anybody waits for an outcome.
+        return {"next": outcome(tasks.every_two_seconds.apply_async([60], queue="lined-up"))}
 
 
 @scenario
