@@ -48,6 +48,9 @@ ANSWER_S: Final = 2.0
 SILENT_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
 
+_MOST_TYPES: Final = 10_000
+"""Anybody who submits a task chooses its type, so the times by type need a bound."""
+
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
@@ -111,13 +114,18 @@ def refusal(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
 class Calls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    In a short try, the handler has at most `short_s` for each event. `returned` counts the calls that have returned,
-    `done` the events that are handled, and `took_s` the time for them. `current` has the events of the call that is
-    running or has failed.
+    In a short try, `short_s` gives the time that the handler has for an event. `returned` counts the calls that have
+    returned, `done` the events that are handled, and `took_s` the time for them. `current` has the events of the call
+    that is running or has failed.
     """
 
     def __init__(
-        self, on_result: Dispatcher, deadline: float, *, grouped: bool = False, short_s: float = math.inf
+        self,
+        on_result: Dispatcher,
+        deadline: float,
+        *,
+        grouped: bool = False,
+        short_s: Callable[[Event], float] | None = None,
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
@@ -135,6 +143,8 @@ class Calls:
         self.current: Sequence[Event] = ()
         self.returned = self.done = 0
         self.took_s = 0.0
+        self.last_s_by_type: dict[str | None, float] = {}
+        """For each type of task, the time for one event in its last call that has returned."""
 
     async def transact(
         self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
@@ -198,8 +208,9 @@ class Calls:
         async with asyncio.timeout_at(end) as limit:
             for part in parts:
                 begun = self._now()
-                self._had_s = min(end - begun, self._short_s * len(part))
-                if self._short_s < math.inf:
+                self._had_s = end - begun
+                if self._short_s is not None:
+                    self._had_s = min(self._had_s, sum(map(self._short_s, part)))
                     limit.reschedule(begun + self._had_s)
                 await self._timed_call(transaction, part, limit, begun)
         self.done += len(events) - sum(map(len, parts))
@@ -222,13 +233,14 @@ class Calls:
         self.returned += 1
         self.done += len(events)
         self.took_s += took_s
+        self.last_s_by_type[events[0].handler] = took_s / len(events)
 
     def stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
 
         This is never true in a short try, or after a timeout for which earlier calls had used up most of the time.
         """
-        if not self.current or self._short_s < math.inf:
+        if not self.current or self._short_s is not None:
             return False
         if self.overrun is not None:
             return self._had_s > self.took_s
@@ -272,14 +284,20 @@ class Pace:
     def __init__(self) -> None:
         self.group_size = 8
         self._event_s = 0.0
+        self._last_s_by_type: dict[str | None, float] = {}
 
-    @property
-    def short_try_s(self) -> float:
-        """The time after which the call for one event is unusually long."""
-        return max(SHORT_TRY_S, 4 * self._event_s)
+    def short_try_s(self, event: Event) -> float:
+        """Return the time after which the call for an event is unusually long.
+
+        Its own type counts, or quick results of other tasks would make every call of a slow function look blocked.
+        """
+        return max(SHORT_TRY_S, 4 * max(self._event_s, self._last_s_by_type.get(event.handler, 0.0)))
 
     def learn(self, calls: Calls, error: Exception | None) -> None:
         """Learn from a transaction that has ended, perhaps with an error."""
+        if len(self._last_s_by_type) > _MOST_TYPES:
+            self._last_s_by_type.clear()
+        self._last_s_by_type |= calls.last_s_by_type
         if calls.done:
             self._event_s = calls.took_s / calls.done
         if error is None and calls.done:

@@ -14,7 +14,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -247,7 +246,7 @@ class InboxQueue:
     def _calls(self, group: list[Entry], deadline: float) -> Calls | None:
         if self._store.on_result is None:
             return None
-        short_s = self._pace[False].short_try_s if all(one.short_try for one in group) else math.inf
+        short_s = self._pace[False].short_try_s if all(one.short_try for one in group) else None
         return Calls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
     async def _try(self, group: list[Entry], deadline: float, calls: Calls | None) -> list[Verdict]:

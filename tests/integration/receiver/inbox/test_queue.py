@@ -6,10 +6,15 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+import pytest
+
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime import lease_clock
+from receiver import Router
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
 from receiver.inbox.queue import Entry
+from tests.support.database.admin import session
 from tests.support.receiver.bench import PATIENT
 from tests.support.wire.events import an_event, an_id
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -103,3 +108,31 @@ async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(re
     assert others == [Acknowledge(FIRST)] * SIZE
     assert (released.error.errno, released.uses_attempt, released.delay_s) == (1205, False, 1)
     assert await store.apply(newer) == FIRST
+
+
+@pytest.mark.long
+async def test_a_slow_function_is_not_taken_for_a_blocked_one_after_another_was_stuck(receiver):
+    results = Router()
+    results.ignore("quick")
+
+    @results.on("slow")
+    async def slow(transaction, event):
+        await asyncio.sleep(0.5)
+
+    @results.on("locked")
+    async def locked(transaction, event):
+        await transaction.execute("UPDATE hot SET id = id WHERE id = 1")
+
+    def of(handler, number):
+        return an_event(number, task_id=an_id(number, kind="c"), handler=handler)
+
+    await receiver.sql("CREATE TABLE hot (id INT PRIMARY KEY) SELECT 1 AS id")
+    queue = receiver.queue(results, budget_s=60)
+    await queue.apply(of("slow", 1))
+    await queue.apply(of("quick", 2))
+    async with session(receiver.dsns.admin) as application:
+        await application.sql("BEGIN")
+        await application.sql("SELECT * FROM hot FOR UPDATE")
+        blocked, behind = await decide_set(queue, [of("locked", 3), of("slow", 4)], attempt=1, epoch=1)
+    assert blocked.error.errno == LOCK_WAIT_TIMEOUT
+    assert behind == Acknowledge(FIRST)
