@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import os
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -22,34 +21,26 @@ _HANDLING: Final = logging.Logger.handle.__code__
 
 @contextmanager
 def redirected(conf: Any) -> Iterator[None]:
-    """Redirect `sys.stdout` and `sys.stderr` in this context, unless the setting is off."""
-    if not conf.worker_redirect_stdouts:
+    """Redirect `sys.stdout` and `sys.stderr` in this context, if the application asks for that."""
+    logger = get_logger("celery.redirected")
+    is_set = any("redirect_stdouts" in name.lower() for name in conf.without_defaults())
+    has_handler = any(not isinstance(one, logging.NullHandler) for one in logger.handlers)
+    # Celery's default alone is not enough, because a program may be reading what tasks print on stdout.
+    if not (conf.worker_redirect_stdouts and (is_set or has_handler)):
         yield
         return
-    proxy = LoggingProxy(get_logger("celery.redirected"), conf.worker_redirect_stdouts_level)
-    # The setting is on by default. Unless the application has chosen it, nothing may vanish: a program may be reading
-    # stdout, and the log's level may be too high. But a terminal or a journal that has both streams needs no copy.
-    is_chosen = any(name.lower().endswith("redirect_stdouts") for name in conf.without_defaults())
-    keeps_stderr = not is_chosen and not proxy.logger.isEnabledFor(proxy.loglevel)
-    keeps_stdout = keeps_stderr or (not is_chosen and not _streams_are_one_file())
-    with _replaced("stdout", proxy, keeps=keeps_stdout), _replaced("stderr", proxy, keeps=keeps_stderr):
+    proxy = LoggingProxy(logger, conf.worker_redirect_stdouts_level)
+    with _replaced("stdout", proxy), _replaced("stderr", proxy):
         yield
-
-
-def _streams_are_one_file() -> bool:
-    try:
-        return os.path.sameopenfile(1, 2)
-    except OSError:  # one is closed
-        return False
 
 
 @contextmanager
-def _replaced(name: str, proxy: Any, *, keeps: bool) -> Iterator[None]:
+def _replaced(name: str, proxy: Any) -> Iterator[None]:
     stream = getattr(sys, name)
     if stream is None or isinstance(stream, LoggingProxy):  # it is closed, or the application has redirected it
         yield
         return
-    setattr(sys, name, _Stream(stream, proxy, keeps=keeps))
+    setattr(sys, name, _Stream(stream, proxy))
     try:
         yield
     finally:
@@ -57,10 +48,10 @@ def _replaced(name: str, proxy: Any, *, keeps: bool) -> Iterator[None]:
 
 
 class _Stream:
-    """Stands for a standard stream. If it `keeps` a task's text, that goes both to the stream and to the log."""
+    """Stands for a standard stream."""
 
-    def __init__(self, stream: TextIO, proxy: Any, *, keeps: bool) -> None:
-        self._stream, self._proxy, self._keeps = stream, proxy, keeps
+    def __init__(self, stream: TextIO, proxy: Any) -> None:
+        self._stream, self._proxy = stream, proxy
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -69,8 +60,6 @@ class _Stream:
         # click writes bytes to learn from the error that this is a stream of text.
         if not (_is_from_task() and isinstance(text, str)):
             return self._stream.write(text)
-        if self._keeps:
-            self._stream.write(text)
         self._proxy.write(text)
         return len(text)
 

@@ -63,7 +63,8 @@ class JobLog(logging.Handler):
 def set_up(instance, **_):
     handler = JobLog()
     handler.setFormatter(TaskFormatter("job %(task_id)s %(levelname)s %(message)s", use_color=False))
-    logging.getLogger("celery.redirected").addHandler(handler)
+    if instance.app.conf.get("has_job_log", True):
+        logging.getLogger("celery.redirected").addHandler(handler)
     instance.app.amqp.queues.select_add("of-this-host")
 
 

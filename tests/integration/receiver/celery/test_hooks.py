@@ -1,13 +1,10 @@
 """What an application finds in Celery's worker: a consumer's steps, redirected output, signals and named children."""
 
 import signal
-import subprocess
-import sys
 from asyncio import to_thread
 
 import pytest
 
-from tests.support.checkout import ROOT
 from tests.support.processes.waiting import until
 from tests.support.receiver import celery_hooked as hooked
 from tests.support.receiver.process import ReceiverProcess, message, outcome, receiver_variables
@@ -56,20 +53,15 @@ async def test_a_consumers_probe_runs_and_signals_and_children_are_as_in_celery(
 
 
 @pytest.mark.parametrize(
-    ("pool", "settings", "on_stdout"),
-    [
-        ("--processes", {}, ["a record", "bytes", "in a body", "to stdout"]),
-        pytest.param(
-            "--threads", {"CELERY_WORKER_REDIRECT_STDOUTS": True}, ["a record", "bytes"], marks=pytest.mark.long
-        ),
-    ],
+    ("pool", "settings"),
+    [("--processes", {}), pytest.param("--threads", {"CELERY_WORKER_REDIRECT_STDOUTS": True}, marks=pytest.mark.long)],
 )
-async def test_what_a_task_prints_is_logged_with_its_id(work, journal, pool, settings, on_stdout):
+async def test_what_a_task_prints_is_logged_with_its_id(work, journal, pool, settings):
     task, body = await to_thread(hooked.prints.delay), await to_thread(hooked.body.delay)
     printed = sorted([(task.id, "to stdout"), (task.id, "to stderr"), (body.id, "in a body")])
     async with work(pool, **settings) as process:
         await process.logged(outcome("applied"), count=2)
-        assert await stdout_of(process) == on_stdout
+        assert await stdout_of(process) == ["a record", "bytes"]
     assert sorted(journal("job")) == [f"{its_id} WARNING {text}" for its_id, text in printed]
     assert sorted((one["id"], one["message"]) for one in process.log if one["logger"] == "celery.redirected") == printed
     *of_handler, closing_line = process.noise
@@ -77,10 +69,8 @@ async def test_what_a_task_prints_is_logged_with_its_id(work, journal, pool, set
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "settings", [{"CELERY_WORKER_REDIRECT_STDOUTS": False}, {"CELERY_WORKER_REDIRECT_STDOUTS_LEVEL": "DEBUG"}]
-)
-async def test_what_is_not_logged_stays_on_its_stream(work, journal, settings):
+@pytest.mark.parametrize("settings", [{"CELERY_WORKER_REDIRECT_STDOUTS": False}, {"CELERY_HAS_JOB_LOG": False}])
+async def test_unless_the_application_asks_for_the_log_text_stays_on_its_stream(work, journal, settings):
     await to_thread(hooked.prints.delay)
     async with work(**settings) as process:
         await process.logged(outcome("applied"))
@@ -89,17 +79,9 @@ async def test_what_is_not_logged_stays_on_its_stream(work, journal, settings):
 
 
 @pytest.mark.long
-async def test_a_journal_that_has_both_streams_gets_the_text_once(variables, tmp_path):
-    await to_thread(hooked.prints.delay)
-    both, command = tmp_path / "both", [sys.executable, "cmd/receiver", "work", "-c", "1"]
-    variables |= {"CELERY_HOOKED_SETTINGS": "{}"}
-    with (
-        both.open("w") as file,
-        subprocess.Popen(command, cwd=ROOT, env=variables, stdout=file, stderr=file) as process,
-    ):
-        try:
-            await until(lambda: "event applied" in both.read_text())
-        finally:
-            process.terminate()
-            await to_thread(process.wait)
-    assert both.read_text().count("to stdout") == 1
+async def test_the_setting_alone_asks_for_the_log(work):
+    task = await to_thread(hooked.prints.delay)
+    async with work(CELERY_WORKER_REDIRECT_STDOUTS=True, CELERY_HAS_JOB_LOG=False) as process:
+        (record,) = await process.logged(message("to stdout"))
+        assert "to stdout" not in await stdout_of(process)
+    assert record["id"] == task.id
