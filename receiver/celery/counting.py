@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 COMMAND: Final = "outbox_count_waiting"
-"""The remote command. A worker of 0.6.0 answers it with an error."""
+"""The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
 ANSWER_S: Final = 2.0
 _ROWS: Final = 10_000
 """The count looks at so many rows of each state, as Orbit's does for each kind of task."""
@@ -94,7 +94,7 @@ def _ask_worker(name: str) -> int | None:
     if celery is None:
         return None
     with suppress(NotOffered):  # the table for remote control is missing or hidden
-        for reply in celery.control.broadcast(COMMAND, {"queue": name}, reply=True, limit=1, timeout=ANSWER_S):
+        for reply in celery.control.broadcast(COMMAND, {"queue": name}, [COMMAND], reply=True, timeout=ANSWER_S):
             return next((answer.get("ok") for answer in reply.values()), None)
     return None
 

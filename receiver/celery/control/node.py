@@ -63,6 +63,12 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self.handle_message(message.payload, message)
         return self._reply
 
+    def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
+        """Run a command that is meant for this worker. Every worker is meant by a count."""
+        if body.get("destination") == [counting.COMMAND]:
+            body = body | {"destination": None}
+        return super().handle_message(body, message)
+
     def handle(self, method: str, arguments: dict[str, Any]) -> object:
         """Return what the command's handler returns. kombu turns an exception into a reply."""
         check_offered(method)
