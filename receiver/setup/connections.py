@@ -42,7 +42,7 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
             max_user_connections=limit,
             own=own,
             of_tasks=settings.slots,
-            effect="MySQL then refuses the application's other processes with error 1226 or 1203",
+            effect="MySQL then refuses its tasks and the application's other processes with error 1226 or 1203",
             todo=todo,
         )
 
