@@ -119,7 +119,8 @@ def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) 
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@max_allowed_packet")
         (most,) = cursor.fetchone()
-    texts = [sql, *map(connection.connection.literal, values)]
+    literal = getattr(connection.connection, "literal", repr)  # both drivers of Django have it, but Oracle's lacks it
+    texts = [sql, *map(literal, values)]
     size = sum(len(one.encode(errors="surrogateescape") if isinstance(one, str) else one) for one in texts)
     if size >= most:
         raise EncodeError(

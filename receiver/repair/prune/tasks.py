@@ -95,7 +95,7 @@ async def lock_removable(
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
     A task stays while a refused event of it waits for a person, who must compare that event with the stored ones. It
-    also stays for now if somebody else has locked its rows.
+    also stays until the next pass if somebody else has locked its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
     contested = {one for row in refused for one in row[2:]}
