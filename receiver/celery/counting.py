@@ -8,6 +8,7 @@ answers, the outbox tells which tasks have no result. Without a worker, none of 
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 COMMAND: Final = "outbox_count_waiting"
 """The remote command. It is also its destination, so that a worker of 0.6.0 ignores it and logs no error."""
 ANSWER_S: Final = 2.0
+_LOOK_AGAIN_S: Final = 0.1
 _ROWS: Final = 10_000
 """The count looks at so many rows of each state, as Orbit's does for each kind of task."""
 
@@ -69,9 +71,8 @@ def count(name: str) -> int:
 
 def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
     """Answer `COMMAND`. This blocks, and raises OrbitError, TimeoutError and kombu's OperationalError."""
+    not_relayed = _not_relayed_soon(name, settings.credentials.queue_id)
     due = asyncio.run(_count_in_orbit(settings))
-    # Here and not in the sender, because a task that is relayed between the two counts is in neither.
-    not_relayed = _count_rows(_NOT_RELAYED, name, settings.credentials.queue_id)
     # A call can name a queue that this worker has never heard of.
     kinds = {(handler, version_of(name), PAYLOAD_VERSION) for handler in (CARRIER, LARGE)}
     for one, queue_name in app.queues_by_capability().items():
@@ -79,6 +80,14 @@ def count_in_worker(app: App, settings: ConsumeSettings, name: str) -> int:
             kinds.add((one.handler, one.handler_version, one.payload_version))
     in_orbit = sum(one.count for one in due.kinds if (one.handler, one.handler_version, one.payload_version) in kinds)
     return in_orbit + not_relayed
+
+
+def _not_relayed_soon(name: str, queue_id: str) -> int:
+    """Give the relay a moment to empty the outbox, because a task that it sends between two counts is in both."""
+    deadline = time.monotonic() + ANSWER_S / 2
+    while (rows := _count_rows(_NOT_RELAYED, name, queue_id)) and time.monotonic() < deadline:
+        time.sleep(_LOOK_AGAIN_S)
+    return rows
 
 
 async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:

@@ -116,7 +116,7 @@ WITH_REDIS = {
     "message_count": {"passive": 3, "declaring": 3},
     # Routing and periodic tasks
     "priorities": {"order": [0, 3, 6, 9]},
-    "queues_take_turns": {"first four": [100, 101, 200, 201], "imports in order": True},
+    "queues_take_turns": {"mails among the first four": [200, 201]},
     "priorities_between_queues": {"order": [20, 21, 22, 10, 11, 12]},
     "beat": {"ticks": [["from beat", "other"], ["from beat", "other"], ["from beat", "other"]]},
     "queue_of_a_call": {"default": "main", "named": "other", "rows": ["main", "other"]},

@@ -82,6 +82,7 @@ def inspect_with_an_own_command():
 def message_count():
     for number in range(3):
         tasks.echo.apply_async([number], queue="backlog")
+    outcome(tasks.echo.delay("has passed the broker after them"))
 
     def count(**how):
         with app.connection_for_write() as connection:

@@ -23,7 +23,10 @@ def priorities():
 
 @scenario
 def queues_take_turns():
-    """Imports have numbers from 100, and mails from 200. Which queue begins may differ."""
+    """Imports have numbers from 100, and mails from 200. Which queue begins may differ.
+
+    So may the order of the imports, because the relays of several workers submit them at the same time.
+    """
     sent = [tasks.process.apply_async([100 + one], queue="bulk") for one in range(30)]
     sent += [tasks.process.apply_async([200 + one], queue="mail") for one in range(2)]
     outcome(tasks.echo.delay("has passed the broker after them"))
@@ -31,7 +34,7 @@ def queues_take_turns():
         for result in sent:
             ran(result)
     order = [one["number"] for one in noted("process", worker="turns")]
-    return {"first four": sorted(order[:4]), "imports in order": order[4:] == sorted(order[4:])}
+    return {"mails among the first four": sorted(number for number in order[:4] if number >= 200)}
 
 
 @scenario
