@@ -227,9 +227,8 @@ class Lane:
     async def _ready(self, deadline: float) -> Connection:
         if (allowance := self._allowance) is not None:
             await allowance.enter(self, deadline)
-        clock = asyncio.get_running_loop().time
-        await self._keepalive.answered(deadline - clock())
-        now = clock()
+        await self._keepalive.answered(deadline)
+        now = asyncio.get_running_loop().time()
         if now >= deadline:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT)
         if idle_clock() - self._used_at > self._times.idle_s or self._keepalive.overdue:

@@ -9,6 +9,7 @@ that does nothing. A busy one never does.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.times import idle_clock
@@ -56,10 +57,12 @@ class Keepalive:
             self._sent_at = idle_clock()
             self._schedule(connection, until=self._sent_at + self._times.idle_s)
 
-    async def answered(self, limit_s: float) -> None:
-        """Wait until no ping is under way, but at most so long. Safe to cancel."""
+    async def answered(self, deadline: float) -> None:
+        """Wait until no ping is under way, but not beyond `deadline` (loop time). Safe to cancel."""
         if self._pinging is not None:
-            await asyncio.wait([self._pinging], timeout=limit_s)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await asyncio.wait([self._pinging])
 
     def stop(self) -> None:
         """Send nothing more. If it is `pinging`, the connection must be dropped, because an answer is still due."""
