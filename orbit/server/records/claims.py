@@ -62,9 +62,10 @@ _RANK: Final = f"LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, availabl
 # The innermost queries of HEADS and LINES read the index in order and stop at their limit. For this, ORDER BY must have
 # all columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
 # one. With `IS NULL` instead of `<=> NULL`, MySQL 8.4 reads and sorts all waiting tasks all the same.
+# OceanBase refuses `due.priority` as a column of the result, with error 5481.
 HEADS: Final = Statement(
     f"""
-    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key, due.priority
+    SELECT {_RANK}, due.available_at, due.task_id, due.concurrency_key, level.number
       FROM {_ABLE}
       CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
       CROSS JOIN LATERAL (
