@@ -195,6 +195,81 @@ receiver_control: Final = Table(
     **_OPTIONS,
 )
 
+receiver_results: Final = Table(
+    "receiver_results",
+    metadata,
+    Column(
+        "result_id",
+        String(128),
+        primary_key=True,
+        nullable=False,
+        comment="Celery 的任务或任务组标识；过长或含特殊字符时为其摘要",
+    ),
+    Column(
+        "part",
+        String(48),
+        primary_key=True,
+        nullable=False,
+        comment="空串表示任务的状态，group 表示任务组，其他值表示大结果的一个分片",
+    ),
+    Column("state", String(128), nullable=False, comment="Celery 的任务状态；任务组和分片为空串"),
+    Column("content", MEDIUMTEXT(), nullable=False, comment="序列化后的结果或其分片，或对分片的引用，只含 ASCII 字符"),
+    _id("task_id", nullable=True, comment="最近一次写入结局的平台任务标识，尚无结局时为 NULL"),
+    _time("ended_at", nullable=True, comment="该结局发生的时间，平台时钟的 UTC，用来忽略更早的结局"),
+    _time("expires_at", comment="此后 Celery 不再看到本行，数据库时钟的 UTC"),
+    _time("due_at", comment="下次判断本行能否删除的时间，数据库时钟的 UTC"),
+    Index("by_time", "due_at"),
+    comment="Result Inbox, version 9",
+    **_OPTIONS,
+)
+
+receiver_joins: Final = Table(
+    "receiver_joins",
+    metadata,
+    Column(
+        "join_id",
+        String(192),
+        primary_key=True,
+        nullable=False,
+        comment="汇合的标识：after 加操作键与队列，或 chord 加任务组标识",
+    ),
+    Column("operation_key", String(128), nullable=True, comment="等待中的任务在发件箱里的操作键；只知道成员时为 NULL"),
+    _id("queue_id", comment="该任务所在队列的标识；空串表示本库唯一有接收方的队列"),
+    Column("any_end", TINYINT(1), nullable=False, comment="1 表示成员以任何结局结束即可放行，0 表示必须全部成功"),
+    Column("run", INTEGER(unsigned=True), nullable=False, comment="同一标识第几次被使用，只有同一轮的成员才计数"),
+    Column("size", INTEGER(unsigned=True), nullable=True, comment="成员的个数，尚未确定时为 NULL"),
+    Column("succeeded", INTEGER(unsigned=True), nullable=False, comment="已成功的成员个数"),
+    Column("failed", INTEGER(unsigned=True), nullable=False, comment="已结束但未成功的成员个数"),
+    Column("missing", INTEGER(unsigned=True), nullable=False, comment="发件箱里找不到的成员个数"),
+    Column(
+        "state", String(16), nullable=False, comment="本行的状态：unknown、waiting、held、failed、released 或 closed"
+    ),
+    _time("changed_at", comment="进入该状态的时间，数据库时钟的 UTC"),
+    Index("by_state", "state", "changed_at"),
+    comment="Result Inbox, version 10",
+    **_OPTIONS,
+)
+
+receiver_members: Final = Table(
+    "receiver_members",
+    metadata,
+    Column("join_id", String(192), primary_key=True, nullable=False, comment="所属汇合的标识"),
+    Column(
+        "member_id",
+        String(128),
+        primary_key=True,
+        nullable=False,
+        comment="成员的操作键，或它在 receiver_results 里的标识",
+    ),
+    Column("run", INTEGER(unsigned=True), nullable=False, comment="成员属于汇合的第几轮"),
+    Column("added", TINYINT(1), nullable=False, comment="1 表示由 add_to_chord 追加，不计入汇合的各个计数"),
+    Column("position", INTEGER(unsigned=True), nullable=True, comment="成员在 chord 里的位置，未知时为 NULL"),
+    Column("state", String(16), nullable=False, comment="PENDING、MISSING，或成员的结局，如 SUCCEEDED"),
+    Index("by_member", "member_id"),
+    comment="Result Inbox, version 11",
+    **_OPTIONS,
+)
+
 SHAPES: Final = {table.name: expected_shape(table) for table in (receiver_inbox, receiver_task_views)}
 """The expected shapes of the two tables that a receiver cannot work without."""
 
@@ -218,6 +293,13 @@ BODIES_SHAPE: Final = {receiver_bodies.name: expected_shape(receiver_bodies)}
 
 CONTROL_SHAPE: Final = {receiver_control.name: expected_shape(receiver_control)}
 """The expected shape of the control messages. Without this table, workers do not answer `celery inspect`."""
+
+RESULTS_SHAPE: Final = {receiver_results.name: expected_shape(receiver_results)}
+"""The expected shape of Celery's results. Only an application with our result backend needs this table."""
+
+JOINS_SHAPE: Final = {receiver_joins.name: expected_shape(receiver_joins)}
+MEMBERS_SHAPE: Final = {receiver_members.name: expected_shape(receiver_members)}
+"""The expected shapes of the joins and their members. Without these tables, no task can wait for others."""
 
 PLATFORM_TABLES: Final = frozenset(
     {

@@ -32,8 +32,11 @@ from receiver.inbox.schema import (
     BODIES_SHAPE,
     CONTROL_SHAPE,
     FENCE_SHAPE,
+    JOINS_SHAPE,
+    MEMBERS_SHAPE,
     OUTBOX_SHAPE,
     QUARANTINE_SHAPE,
+    RESULTS_SHAPE,
     REVOCATIONS_SHAPE,
     SHAPES,
     STATE_SHAPE,
@@ -92,6 +95,9 @@ STEPS: Final[tuple[Step, ...]] = (
     Step(6, "create the table receiver_revocations", _read("6-revocations.sql"), REVOCATIONS_SHAPE),
     Step(7, "create the table receiver_bodies", _read("7-bodies.sql"), BODIES_SHAPE),
     Step(8, "create the table receiver_control", _read("8-control.sql"), CONTROL_SHAPE),
+    Step(9, "create the table receiver_results", _read("9-results.sql"), RESULTS_SHAPE),
+    Step(10, "create the table receiver_joins", _read("10-joins.sql"), JOINS_SHAPE),
+    Step(11, "create the table receiver_members", _read("11-members.sql"), MEMBERS_SHAPE),
 )
 """All steps, in the order of their versions. Each only adds. Never change one that was released."""
 
