@@ -8,9 +8,10 @@ observe/            metrics, problems and the page
 repair/             reprocess, verify and prune
 restore/            notices that the database went back, and replays what it has lost
 quarantine/         the events that were refused, for a person to look at
-celery/             the transport for Celery, whose tasks an App then runs
+celery/             the transport and the result backend for Celery, whose tasks an App then runs
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
+flows/              what commits with a result: the end of a Celery task, and the tasks that have waited for it
 outbox/             the tasks that an application commits, and the relay that submits them
 embedded/           an Orbit in the same database, whose node is a child process
 setup/              the tables, the subscription, and the checks before the first event

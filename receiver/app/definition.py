@@ -17,6 +17,8 @@ import os
 import typing
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+import msgspec
+
 from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
@@ -26,6 +28,7 @@ from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_known, names_of
 from receiver.app.task import Task
+from receiver.flows.end import carried_by, has_end, without_end
 from receiver.handler.router import NoRoute, Router
 from receiver.inbox.names import DEFAULT_NAME
 
@@ -33,11 +36,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
     from enum import Enum
 
+    from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.handler.function import Function
+    from receiver.handler.router import Conclude
     from receiver.outbox.request import Options
 
 __all__ = ["App", "Task", "TaskOptions"]
@@ -99,6 +104,8 @@ class App(Router, WorkerRunner):
         self._registry.wanted = self._takes
         self._registry.group_of = self._group_of
         self._bodies: dict[tuple[str | None, str], Function] = {}
+        self._celery_names: set[str] = set()
+        self._on_resolved: dict[str, Function] = {}
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
 
@@ -196,6 +203,12 @@ class App(Router, WorkerRunner):
         self._registry.add(handler)
         self._queue_of[handler.capability] = queue_name
         self._expect(name)
+        if handler.capability.payload_version == exactly_once.CELERY:
+            self._celery_names.add(name)
+
+    def add_resolution(self, name: str, function: Function) -> None:
+        """Name the function for a success that a person has decided on. Not for applications."""
+        self._on_resolved[name] = function
 
     def add_body(self, name: str, versions: str, body: Function) -> None:
         """Name the function for the payloads that a worker hands back. Not for applications."""
@@ -208,11 +221,42 @@ class App(Router, WorkerRunner):
 
     def _function_for(self, event: Event) -> Function | None:
         """A payload that was handed back waits for a process that has the body, because its task has not run yet."""
+        if has_end(event):
+            return self._function_beside_end(event)
         if (versions := exactly_once.versions_in(event)) is None:
-            return super()._function_for(event)
+            is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None
+            resolution = self._on_resolved.get(event.handler or "") if is_resolved else None
+            return resolution or self.own_function_for(event)
         if (body := self._bodies.get((event.handler, versions))) is None and not self._ignores(event):
             raise NoRoute
         return body
+
+    def own_function_for(self, event: Event) -> Function | None:
+        """Return the function that was registered for an event's type and state. Not for applications."""
+        return super()._function_for(event)
+
+    def _function_beside_end(self, event: Event) -> Function | None:
+        """An end that only a later release can write waits for a process of that release."""
+        try:
+            is_continued = carried_by(event).continued
+        except msgspec.ValidationError:
+            raise NoRoute from None
+        return None if is_continued else self.own_function_for(event)
+
+    def _shown(self, event: Event) -> Event:
+        return without_end(event)
+
+    def _concluder(self) -> Conclude:
+        """A task of Celery has no key that an application could wait for, so its results need no look at the joins."""
+        from receiver.flows.conclusion import Concluder  # a process that only defines tasks needs no lane
+
+        return Concluder(lambda event: event.handler not in self._celery_names)
+
+    def _conclude_one(self, transaction: mysql.Transaction, event: Event) -> None:
+        from receiver.flows.conclusion import add_end
+
+        if has_end(event):
+            add_end(transaction, event, carried_by(event).end)
 
     def _task_defaults(self) -> TaskDefaults:
         """Return the options that every definition starts with."""

@@ -35,6 +35,9 @@ NO_ON_SUCCESS: Final = "with exactly_once, the task's own function is the one fo
 
 CELERY: Final = "celery"
 """The versions of every payload that is a message of Celery."""
+CELERY_WITH_END: Final = "celery-body"
+"""These versions mark a message whose end commits with its body. No receiver of 0.6.0 takes it."""
+CELERY_BODIES: Final = (CELERY, CELERY_WITH_END)
 
 MARK: Final = "$exactly_once"
 """It sorts before `payload`, so a canonical result begins with it. Stored results have it, so it may never change."""

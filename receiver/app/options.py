@@ -21,6 +21,7 @@ from orbit.sdk.usercode.standins import plain
 from receiver.app.queues import queue_name_of
 from receiver.app.retries import classes_of
 from receiver.app.signatures import check_payload
+from receiver.outbox import after
 from receiver.outbox.request import Options, check_names, row_of
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ _TIMING: Final = (*_TIMES, "zone", "catch_up", "catch_up_limit", "overlap")
 _OF_SCHEDULE: Final = (*_TIMING, "payload")
 _STARTS: Final = frozenset({"delay_s", "not_before"})
 _OF_WORKER: Final = ("queue_name", "retry_on", "exactly_once")
-_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id", "exactly_once"})
+_NO_DEFAULTS: Final = frozenset({*_OF_SCHEDULE, "not_before", "queue_id", "exactly_once", *after.OPTIONS})
 
 
 class TaskDefaults(Options, total=False):
@@ -82,6 +83,8 @@ def app_defaults(given: object, where: str) -> TaskDefaults:
 def defaults_of(name: str, options: TaskOptions) -> Options:
     """Return the options that each submission starts with. Raises what `row_of` raises, so already at the import."""
     check_names(options, TaskOptions.__annotations__)
+    if of_call := options.keys() & set(after.OPTIONS):
+        raise TypeError(f"{min(of_call)} belongs in a submission, and not in @app.task")
     defaults = cast("Options", {key: one for key, one in options.items() if key not in (*_OF_SCHEDULE, *_OF_WORKER)})
     row_of(name, None, "key", defaults)
     return defaults

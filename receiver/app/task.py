@@ -101,6 +101,7 @@ class Task(Generic[T, R, F]):
 
         The same key and payload are the same task. Without a key, it gets a new one, or in a function for a result one
         that follows from the event. The statement has it as `key`. The options replace those of the definition.
+        With `after`, a list of keys, the task waits until those tasks have succeeded, or with `after_any_end` ended.
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """

@@ -4,6 +4,7 @@ transport      takes the messages that Celery publishes
 declared       its answer to the declaration of a queue
 counting       counts the tasks that wait in a queue
 writing        finds the transaction for a message
+alone          reads and writes on connections of our own
 sessions       writes with the session or connection of `joining`
 transactional  the option with which a task commits at once
 outages        lets a running task and beat wait for MySQL
@@ -27,6 +28,12 @@ control        remote control, through a table
 large          keeps a large message in the application's database
 bodies         reads such a message again, where its task runs
 running        runs a message with Celery's tracer
+announcing     tells Celery of the ends that its tracer has not seen
+backend        the result backend
+collecting     collects what follows from a task's end, with that backend
+packing        makes such an end fit into a result
+reporting      puts it into the task's report
+chords         writes a chord as a join, and sends or fails its callback
 worker         follows the settings of Celery's worker, and sends its signals
 bootsteps      runs the application's own steps of that worker and of its consumer
 children       makes a child process look like one of Celery's pool
@@ -37,10 +44,11 @@ from typing import TYPE_CHECKING
 
 from orbit.runtime.exports import lazy_exports
 
-__all__ = ["Transport", "app_of", "joining", "on_failure", "on_success"]
+__all__ = ["Backend", "Transport", "app_of", "joining", "on_failure", "on_success"]
 
 if TYPE_CHECKING:
     from receiver.celery.apps import app_of, on_failure, on_success
+    from receiver.celery.backend import Backend
     from receiver.celery.transport import Transport
     from receiver.celery.writing import joining
 else:
@@ -48,6 +56,7 @@ else:
         __name__,
         {
             "receiver.celery.apps": "app_of on_failure on_success",
+            "receiver.celery.backend": "Backend",
             "receiver.celery.transport": "Transport",
             "receiver.celery.writing": "joining",
         },

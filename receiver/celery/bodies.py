@@ -11,10 +11,8 @@ from msgspec import Raw
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
-from receiver.celery import large, outages, writing
+from receiver.celery import alone, large, outages, writing
 from receiver.celery.messages import STORED, announcement, message_in
-from receiver.django.installed import is_configured
-from receiver.outbox import alone
 
 Handler: TypeAlias = Callable[[Raw, TaskContext], object]
 
@@ -54,12 +52,9 @@ def announcing(announce: Handler) -> Handler:
 
 def _read(stored: Mapping[str, Any], context: TaskContext) -> bytes | None:
     """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
-    fetch = alone.fetch
-    if is_configured():
-        from receiver.django.sending import fetch_alone as fetch
     try:
         with outages.in_task(context):
-            rows = outages.call(fetch, _PARTS, {"sha256": stored["sha256"]}, OperationalError)
+            rows = alone.fetch(_PARTS, {"sha256": stored["sha256"]})
     except OperationalError as error:
         _log.warning("large message not read", key=stored["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run

@@ -82,7 +82,7 @@ def by_reference(task: Submission) -> Submission:
     if "end" in message:
         reference["end"] = {name: message["end"].get(name) for name in ("state", "code")}
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
-    changed: Options = {"labels": labels, "version": version_of(message["queue"])}
+    changed: Options = {"labels": labels, "version": task.options.get("version") or version_of(message["queue"])}
     handler = LARGE_ANNOUNCE if task.handler == ANNOUNCE else LARGE
     return Submission(handler, Raw(json.dumps(reference).encode()), task.key, task.options | changed)
 
@@ -101,13 +101,17 @@ def without_arguments(reference: Mapping[str, Any]) -> Message:
     end = reference["end"]
     if end["state"] == "SUCCEEDED":  # its value was in the rows
         end = {"state": "FAILED", "code": MISSING}
+    return without_body(reference) | {"end": end}
+
+
+def without_body(about: Mapping[str, Any]) -> Message:
+    """Return a message that has only these headers and this queue. Never run it."""
     return {
-        "headers": reference["headers"],
-        "queue": reference["queue"],
+        "headers": about["headers"],
+        "queue": about["queue"],
         # kombu does not decode a binary body without a content type, so `accept_content` need not have JSON.
         "body": [[], {}, {}],
         "content-type": None,
         "content-encoding": "binary",
         "properties": {"body_encoding": None, "delivery_info": {}},
-        "end": end,
     }

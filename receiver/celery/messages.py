@@ -40,10 +40,13 @@ LARGE_ANNOUNCE: Final = "celery.announce-large"
 STORED: Final = "stored"
 """The member by which a payload refers to such a message."""
 
+ANY_WORKER: Final = "end"
+"""The version of `ANNOUNCE` for what a worker of any queue can do, if it has our result backend."""
+
 MAPS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
 
-_MESSAGE_BYTES: Final = 16 * 1024 * 1024
+MESSAGE_BYTES: Final = 16 * 1024 * 1024
 _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
 _ATTEMPTS: Final = 10
@@ -122,8 +125,14 @@ def submission(celery: Any, message: Message) -> Submission:
     shared_name = None if queue == queue_of(celery, headers["task"]) else CARRIER
     made = _task(shared_name, envelope.without_defaults(message), options, key)
     if has_body:
-        exactly_once.check_fits(made.handler, PAYLOAD_VERSION, made.payload)
+        versions = exactly_once.CELERY_WITH_END if _has_backend(celery) else exactly_once.CELERY
+        exactly_once.check_fits(made.handler, versions, made.payload)
     return made
+
+
+def _has_backend(celery: Any) -> bool:
+    """A sender only needs this for the length of a mark, so the name is enough."""
+    return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
 
 def _check_size(message: Message) -> None:
@@ -131,10 +140,10 @@ def _check_size(message: Message) -> None:
     if message["properties"]["body_encoding"] == "base64":
         body = body * 3 // 4
     rest = len(json.dumps([message["headers"], message["properties"]]))
-    if body + max(rest - _FREE_HEADER_BYTES, 0) > _MESSAGE_BYTES:
+    if body + max(rest - _FREE_HEADER_BYTES, 0) > MESSAGE_BYTES:
         raise InvalidRequest(
             f"message of {message['headers']['task']}: has {body} bytes in its body and {rest} in its headers and"
-            f" properties, but at most {_MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
+            f" properties, but at most {MESSAGE_BYTES} are allowed; store the data elsewhere, and pass its key"
         )
 
 
@@ -160,6 +169,23 @@ def _announcement(message: Message, end: Mapping[str, object], key: str) -> Subm
     """The message keeps the members with which it was stored, because a replay may compare whole payloads."""
     name = LARGE_ANNOUNCE if STORED in message else ANNOUNCE
     return _task(name, message | {"end": end}, exactly_once.OPTIONS | {"priority": 9}, key)
+
+
+def backend_version_of(queue: str) -> str:
+    """Return the version of `ANNOUNCE` that only those workers of a queue ask for which have our result backend."""
+    version = version_of(queue)
+    return ANY_WORKER + (version.removeprefix("queue") if version.startswith("queue") else "-default")
+
+
+def for_backend(made: Submission, queue: str) -> Submission:
+    """Keep an announcement from the workers that would tell another backend, as those of 0.6.0 do."""
+    return made._replace(options=made.options | {"version": backend_version_of(queue)})
+
+
+def for_any_worker(about: Message, end: Mapping[str, object], key: str) -> Submission:
+    """Return an announcement that runs no task's hooks. Its headers only name the task, for the pages."""
+    made = _announcement(about | {"queue": ANY_WORKER}, end, key)
+    return made._replace(options=made.options | {"version": ANY_WORKER})
 
 
 def received(message: Message, accept: Iterable[str], *, redelivered: bool = False) -> Any:
@@ -193,8 +219,8 @@ def _task(shared_name: str | None, message: Message, options: Options, key: str)
 def _lasting_part(message: Message) -> str:
     """Return what must be the same when a message is made again. Ids, times, traces and addresses in memory differ."""
     end = message.get("end")
-    if message["headers"]["task"] == steps.UNLOCK or (end and "error" in end):
-        return ""  # the arguments of the first are ids, and the second only says that the task is given up
+    if message["headers"]["task"] == steps.UNLOCK or (end and end.keys() & {"error", "chord"}):
+        return ""  # what waits for a chord only has ids, and an error only says that the task is given up
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
         end = {name: one for name, one in end.items() if name != values.EXACT}
     arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]

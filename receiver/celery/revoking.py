@@ -16,7 +16,7 @@ from msgspec.json import decode, encode
 
 from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
-from receiver.celery import writing
+from receiver.celery import collecting, writing
 from receiver.celery.messages import ANNOUNCE, PAYLOAD_VERSION, Submission
 from receiver.django.installed import django_settings, is_configured
 from receiver.outbox.request import QUEUE_VARIABLE, Options, queue_for
@@ -45,7 +45,8 @@ def publish(_celery: Any, method: str, arguments: Mapping[str, Any]) -> None:
     if method == "revoke_by_stamped_headers":
         targets = _stamps(_as_mapping(arguments["headers"]))
     else:
-        targets = [target("id", str(one)) for one in maybe_list(arguments["task_id"]) or ()]
+        never_sent = collector.never_sent if (collector := collecting.current()) else ()
+        targets = [target("id", str(one)) for one in maybe_list(arguments["task_id"]) or () if one not in never_sent]
     targets.sort()  # so that two callers lock the rows in the same order
     queue_id = queue_for(None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_configured() else None)
     for start in range(0, len(targets), _TARGETS_IN_NOTICE):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
@@ -28,9 +28,10 @@ from orbit.runtime.task_logs import rename_task
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
-from receiver.celery import envelope, failures, first_sent, large, quiet, steps, values
+from receiver.celery import collecting, envelope, failures, first_sent, large, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
-from receiver.celery.writing import holding_successors, write
+from receiver.celery.writing import holding_successors, rows_of, write
+from receiver.flows.results import stored_id
 from receiver.inbox.attempts import Retrying
 from receiver.outbox.revocations import REVOKED
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.sdk.runner.handlers import TaskContext
+    from receiver.celery.collecting import Collector
 
 RETRIED: Final = "CELERY_RETRY"
 IGNORED: Final = "CELERY_IGNORED"
@@ -52,6 +54,9 @@ CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
     large.MISSING,
 }
 """The codes of the ends that Celery has seen. All others need an announcement."""
+
+COMMITTED: Final = "committed"
+"""The member of an `end` which says that the state and the next steps have committed with the body."""
 
 _REQUEUES: Final = "requeues"
 """The member of a stored message that counts how often it was rejected and sent again."""
@@ -103,8 +108,9 @@ class Run:
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_s = seconds(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        lineage = self._inherited or context.key or context.task_id
-        following = partial(steps.following, self._context, request.args, lineage=lineage, task_id=context.task_id)
+        following = partial(self._following, context.key or context.task_id, context.task_id)
+        if collecting.current() is not None:
+            steps.name_all(task.app, self._context)
         try:
             with (
                 following(),
@@ -125,11 +131,15 @@ class Run:
             with following(), self._passing_on(context.key):
                 self._send_again()
             raise Withdrawn(REQUEUED, failures.details_of(info.retval))
-        if info.state == states.FAILURE and value.internal:
+        if info.state == states.FAILURE and value.internal and collecting.after_end() is None:
             if successors:  # they go on with the work, so a person's retry would double it
                 raise Withdrawn(RETRIED, failures.details_of(info.retval))
             raise info.retval  # outside of the body, as in the result backend, so the work may be done
         raise self._end_after(info.state, info.retval)
+
+    def _following(self, key: str, task_id: str) -> AbstractContextManager[None]:
+        """`key` is that of the message's own task, and `task_id` is Orbit's id of the running one."""
+        return steps.following(self._context, self._request.args, lineage=self._inherited or key, task_id=task_id)
 
     def _passing_on(self, key: str | None = None) -> AbstractContextManager[None]:
         """`key` is that of the message's own task. A link that still lacks an id gets a random one, as in Celery."""
@@ -154,11 +164,15 @@ class Run:
         sent = first_sent.members_for(self._message["headers"], self._request.id)
         again = submission(self._task.app, self._message | {_REQUEUES: count, **sent})
         pause_s = failures.REQUEUE_PAUSE_S if count > _REQUEUES_AT_ONCE else 0
-        write(again._replace(options=again.options | {"not_before": None, "delay_s": pause_s}))
+        again = again._replace(options=again.options | {"not_before": None, "delay_s": pause_s})
+        if (collector := collecting.current()) is None:
+            write(again)
+        else:
+            collector.add(again, rows_of(again), self._message["headers"])
 
-    def is_quiet(self) -> bool:
+    def is_quiet(self, *, commits_end: bool) -> bool:
         """Whether the announcement of a success would have no effect in this process, except for a line in the log."""
-        return not (self._needs_value or quiet.has_listeners(self._task))
+        return not ((self.needs_value and not commits_end) or quiet.has_listeners(self._task))
 
     def execute_body(
         self, called: Any, more: Mapping[str, object], attempt: int, *, is_quiet: bool
@@ -166,7 +180,8 @@ class Run:
         """Run only the body, between `task_prerun` and `task_postrun`, and raise the `answer_to` its exception.
 
         The task `called` gets `more` as keyword arguments. `attempt` is that of the result's delivery, or 0. Return the
-        `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`.
+        `end` for `announce`, or None if the body has raised Ignore or its success `is_quiet`. While an end is
+        collected, the state and the next steps become a part of it.
         """
         task = self._task
         self._context["retries"] = (self._context.get("retries") or 0) + max(attempt - 1, 0)
@@ -176,6 +191,8 @@ class Run:
             try:
                 task.before_start(*self._arguments[:3])
                 value = function(*args, **kwargs)
+                if collecting.current() is not None:
+                    self._continue_with(value)
             except Exception as error:  # noqa: BLE001 - raised below
                 answer = failures.answer_to(error, task, delivered=attempt > 0)
                 if isinstance(answer, Retrying):  # for `on_retry` and its signal; a stored state would be rolled back
@@ -199,24 +216,56 @@ class Run:
             return None
         return self._end_with(value)
 
+    def collecting_body(self, key: str, collector: Collector) -> AbstractContextManager[object]:
+        """Return the context for an `execute_body` whose end commits with it. `key` is that of its task."""
+        stack = ExitStack()
+        stack.enter_context(collecting.into(collector))
+        stack.enter_context(self._following(key, collector.task_id))
+        return stack
+
+    def _continue_with(self, value: object) -> None:
+        """Do what the tracer does with a value before it calls the hooks, which must wait for the COMMIT.
+
+        The tracer cannot be stopped between the two without sending `task_postrun` with a success.
+        """
+        task, request = self._task, self._task.request
+        priority = request.delivery_info.get("priority") if task.app.conf.task_inherit_parent_priority else None
+        options = {"parent_id": request.id, "root_id": request.root_id or request.id, "priority": priority}
+        for link in request.callbacks or ():
+            task.app.signature(link).apply_async((value,), **options)
+        if request.chain:
+            task.app.signature(request.chain[-1]).apply_async((value,), chain=request.chain[:-1], **options)
+        task.backend.mark_as_done(request.id, value, request, self._stores)
+
     def _end_with(self, value: object) -> dict[str, Any]:
         """Return the `end` that announces a success. Raises EncodeError."""
         app, context = self._task.app, self._context
         following = [*(context.get("chain") or ())[-1:], *(context.get("callbacks") or ())]
-        serializers = [*(_serializer_of(app, step) for step in following), self._task.serializer]
+        serializers = [*(values.serializer_of(app, step) for step in following), self._task.serializer]
         is_stored = self._stores or bool(context.get("chord"))
         return values.end_with(value, app.conf, serializers, is_stored=is_stored, is_passed_on=bool(following))
 
     def announce(self, end: Mapping[str, Any]) -> None:
         """Tell the result backend, the callbacks and the signals how the task has ended."""
         with self._passing_on():
-            self._announce(end)
+            self._announce(end, known={states.SUCCESS, states.FAILURE})
 
-    def _announce(self, end: Mapping[str, Any]) -> None:
+    def announce_with_backend(self, end: Mapping[str, Any], key: str, collector: Collector) -> None:
+        """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
+        if end.get(COMMITTED):
+            self._context.update(callbacks=None, chain=None, chord=None)
+        steps.name_all(self._task.app, self._context)
+        with self._following(key, collector.task_id), self._passing_on(end.get("key")):
+            self._announce(end, known={states.SUCCESS})
+        if end.get(COMMITTED):
+            collector.states.pop(stored_id(self._request.id), None)
+
+    def _announce(self, end: Mapping[str, Any], *, known: Collection[str]) -> None:
+        """A failure is not announced if the task has one of the `known` states."""
         task, request = self._task, self._request
         if end["state"] == "SUCCEEDED":
             self._succeed(values.value_in(end, task.app.conf))
-        elif self._stores and self._stored_state() in {states.SUCCESS, states.FAILURE}:
+        elif self._stores and self._stored_state() in known:
             return  # only the worker's report was lost, or a person's retry was quicker
         elif "error" in end:
             error = failures.error_in(end, task)
@@ -261,7 +310,8 @@ class Run:
         return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
 
     @property
-    def _needs_value(self) -> bool:
+    def needs_value(self) -> bool:
+        """Whether the backend or a step gets the task's value."""
         return self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
@@ -274,12 +324,6 @@ class Run:
 def seconds(limit: float | str | None) -> float | None:
     """Return a time limit as a number. One from an environment variable is a text. Raises ValueError."""
     return (float(limit or 0) or None) if isinstance(limit, str) else limit
-
-
-def _serializer_of(app: Any, step: Mapping[str, Any]) -> str:
-    """Return the serializer with which a signature is sent."""
-    of_task = getattr(app.tasks.get(step["task"]), "serializer", app.conf.task_serializer)
-    return str((step.get("options") or {}).get("serializer") or of_task)
 
 
 def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:

@@ -22,13 +22,15 @@ if TYPE_CHECKING:
     from receiver.outbox.insert import Write
 
 
-def write(session: Any, row: dict[str, Any], before: Sequence[Write]) -> Any:
+def write(session: Any, row: dict[str, Any] | None, before: Sequence[Write]) -> Any:
     """Execute `before`, and then the INSERT of a row, whose result this returns. Raises what the session raises."""
     shared = tenants.is_shared()
     # A result function cannot leave the receiver's database.
     database = None if shared is False or CURRENT.get() is not None else _configured_database(needed=bool(shared))
     for sql, values in before:
         session.execute(statement_before((tenants.qualified(sql, database) if shared and database else sql, values)))
+    if row is None:
+        return None
     insert = statement_of(row)
     if database is None:
         return session.execute(insert)

@@ -24,7 +24,7 @@ UNLOCK: Final = "celery.chord_unlock"
 LINEAGE: Final = "lineage"
 """The member of a stored message that has an inherited lineage."""
 
-_NESTING: Final = "replaced_task_nesting"
+NESTING: Final = "replaced_task_nesting"
 _LINKS: Final = ("callbacks", "errbacks")
 
 
@@ -76,9 +76,24 @@ def foretell(request: Mapping[str, Any], args: object, lineage: str) -> frozense
     return frozenset(ids_in(foretelling))
 
 
+def name_all(celery: Any, request: dict[str, Any]) -> None:
+    """Give ids to the steps that `foretell` leaves without, so that all are recognised when the tracer sends them.
+
+    They are random, so this is only for a task whose steps commit together, with its end.
+    """
+    for kind in ("chain", *_LINKS):
+        for number, step in enumerate(request.get(kind) or ()):
+            if step.get("subtask_type") == "chunks":
+                request[kind][number] = frozen = celery.signature(step).group()
+                frozen.freeze()
+            elif kind != "chain" and not _is_plain(step) and not _has_plain_members(step):
+                request[kind][number] = frozen = celery.signature(step)
+                frozen.freeze()
+
+
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
     """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
-    deeper = (headers.get(_NESTING) or 0) > (request.get(_NESTING) or 0)
+    deeper = (headers.get(NESTING) or 0) > (request.get(NESTING) or 0)
     return deeper or bool(headers["id"] == request["id"])
 
 
@@ -105,9 +120,13 @@ def _give_ids(signature: Any, place: str) -> None:
     if _is_plain(signature):
         options = signature.setdefault("options", {})
         options["task_id"] = options.get("task_id") or str(uuid.uuid5(uuid.NAMESPACE_URL, place))
-    elif signature["subtask_type"] in {"chain", "group"} and all(map(_is_plain, signature["kwargs"]["tasks"])):
+    elif _has_plain_members(signature):
         for number, member in enumerate(signature["kwargs"]["tasks"]):
             _give_ids(member, f"{place}/{number}")
+
+
+def _has_plain_members(signature: Mapping[str, Any]) -> bool:
+    return signature["subtask_type"] in {"chain", "group"} and all(map(_is_plain, signature["kwargs"]["tasks"]))
 
 
 def _is_plain(signature: Mapping[str, Any]) -> bool:

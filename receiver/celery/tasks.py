@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from contextlib import AbstractContextManager, suppress
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery.app import trace
@@ -25,38 +25,41 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import exactly_once
 from receiver.app.queues import version_of
 from receiver.app.signatures import with_result
-from receiver.celery import bodies, django_results, failures, outages, revoking, writing
+from receiver.celery import announcing, backend, bodies, django_results, failures, outages, packing, revoking, writing
 from receiver.celery.apps import FUNCTIONS, TRANSPORT
+from receiver.celery.collecting import Collector
 from receiver.celery.gate import CeleryGate
 from receiver.celery.messages import (
     ANNOUNCE,
+    ANY_WORKER,
     CARRIER,
     LARGE,
     LARGE_ANNOUNCE,
     MAPS,
     PAYLOAD_VERSION,
     announcement,
+    backend_version_of,
     body_in,
+    for_backend,
     is_exactly_once,
     queue_of,
 )
-from receiver.celery.running import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, Run
+from receiver.celery.reporting import with_end
+from receiver.celery.running import CODES_KNOWN_TO_CELERY, COMMITTED, NON_FINAL_CODES, Run
 from receiver.celery.transport import Transport
 from receiver.handler.function import Function
 from receiver.handler.origin import ORIGIN, Origin
 from receiver.handler.router import STATES, NoRoute, Router
 from receiver.inbox.attempts import attempt_of
-from receiver.outbox.request import task_in
-from receiver.outbox.revocations import REVOKED
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.app.definition import App
+    from receiver.celery.messages import Message
     from receiver.handler.transaction import SyncTransaction, Transaction
 
 _LIMITS: Final = Limits()
 _FAILURES: Final = frozenset(STATES) - {"SUCCEEDED"}
-_REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
 
 
 class Tasks:
@@ -67,6 +70,7 @@ class Tasks:
         self._names: set[str] = set()
         self._queues: set[str] = set()
         self._functions = 0
+        self._has_backend = backend.is_used_by(self._celery)
         self._keeps_value: set[str] = set()
         self._failures = Router()
         self._failures.ignore("*")
@@ -82,6 +86,8 @@ class Tasks:
         for name in (CARRIER, LARGE):
             app.on(name)(self._pass_on)
         app.add_handler(register(self._announce_revocation, ANNOUNCE, revoking.NOTICE_VERSION, PAYLOAD_VERSION), None)
+        if self._has_backend:
+            self._add_announcers(self._run_for_any_worker, ANY_WORKER, None)
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
@@ -103,23 +109,27 @@ class Tasks:
 
     def _add_queue(self, queue: str) -> None:
         """Add the handlers that all tasks of a queue share."""
-        functions = {
-            CARRIER: self._run,
-            ANNOUNCE: self._announce,
-            LARGE: bodies.running(self._run),
-            LARGE_ANNOUNCE: bodies.announcing(self._announce),
-        }
-        for name, function in functions.items():
+        for name, function in {CARRIER: self._run, LARGE: bodies.running(self._run)}.items():
             self._app.add_handler(register(function, name, version_of(queue), PAYLOAD_VERSION), queue)
+        self._add_announcers(self._announce, version_of(queue), queue)
+        if self._has_backend:
+            self._add_announcers(self._announce, backend_version_of(queue), queue)
+
+    def _add_announcers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
+        for name, function in {ANNOUNCE: announce, LARGE_ANNOUNCE: bodies.announcing(announce)}.items():
+            self._app.add_handler(register(function, name, version, PAYLOAD_VERSION), queue)
 
     def _add(self, task: Any) -> None:
         name = name_of(task.name)
         self._app.add_handler(register(self._run, name, "v1", PAYLOAD_VERSION), queue_of(self._celery, task.name))
-        self._app.on(name, state=_FAILURES)(self._failed)
-        if is_exactly_once(task):
-            self._app.add_body(CARRIER, PAYLOAD_VERSION, Function(self._pass_on))
+        self._app.on(name, state=_FAILURES)(partial(self._failed, task))
+        if self._has_backend:
+            self._app.add_resolution(name, Function(partial(self._resolved, task)))
+        for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
+            for carrier in (CARRIER, LARGE):
+                self._app.add_body(carrier, versions, Function(self._pass_on))
             for caller in (name, *MAPS):
-                self._app.add_body(caller, PAYLOAD_VERSION, Function(self._run_body))
+                self._app.add_body(caller, versions, Function(self._run_body))
 
     def _attach(self, task: Any, success: bool, function: Any) -> None:
         if not success:
@@ -135,17 +145,32 @@ class Tasks:
             raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
         return task
 
+    def _collects(self, task: Any) -> bool:
+        """Whether a task has our result backend. It can have another one than its app."""
+        return self._has_backend and isinstance(task.backend, backend.Backend)
+
     def _run(self, payload: Raw, context: TaskContext) -> object:
         message = json.loads(bytes(payload))
-        task = self._task_of(message)
+        task, headers = self._task_of(message), message["headers"]
+        work = partial(self._run_message, task, message, payload, context)
+        with _waiting_for_mysql(task.backend, context):
+            if not self._collects(task):
+                return work()
+            collector = Collector(context.task_id, headers["id"])
+            return with_end(work, collector, headers, context, keeps_value=task.name in self._keeps_value)
+
+    def _run_message(self, task: Any, message: Message, payload: Raw, context: TaskContext) -> object:
         # With a rate limit, an earlier attempt may only have come before its turn.
         redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
-        with _waiting_for_mysql(task.backend, context):
-            run = Run(task, message, redelivered=redelivered)
-            run.receive()
-            if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
-                return exactly_once.hand_back(context.task_id, PAYLOAD_VERSION, payload, quiet=run.is_quiet())
-            value = run.execute(context)
+        run = Run(task, message, redelivered=redelivered)
+        run.receive()
+        if body_in(self._celery, message) is not None:  # only now, because `Run` checks the content type
+            commits_end = self._collects(task)
+            versions = exactly_once.CELERY_WITH_END if commits_end else exactly_once.CELERY
+            return exactly_once.hand_back(
+                context.task_id, versions, payload, quiet=run.is_quiet(commits_end=commits_end)
+            )
+        value = run.execute(context)
         if task.name in self._keeps_value:
             return value
         with suppress(Unfit, TooLarge):  # Celery allows any value, and nothing here needs it
@@ -161,50 +186,76 @@ class Tasks:
         if (called := body_in(self._celery, message)) is None:
             raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
         more = {"tx": tx} if exactly_once.takes_tx(called.run) else {}
+        execute, is_quiet = partial(run.execute_body, called, more, attempt), exactly_once.is_quiet(event)
+        # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
+        is_meant_to_commit_end = exactly_once.versions_in(event) == exactly_once.CELERY_WITH_END
         try:
-            if end := run.execute_body(called, more, attempt, is_quiet=exactly_once.is_quiet(event)):
+            if is_meant_to_commit_end and self._collects(task):
+                collector = Collector(event.task_id, message["headers"]["id"])
+                with run.collecting_body(event.key or event.task_id, collector):
+                    end = execute(is_quiet=is_quiet)
+                _commit_with_body(tx, event, collector)
+                if end:
+                    writing.write(for_backend(announcement(message, **end, **{COMMITTED: True}), message["queue"]))
+            elif end := execute(is_quiet=is_quiet and not (is_meant_to_commit_end and run.needs_value)):
                 writing.write(announcement(message, **end))
         except (EncodeError, InvalidRequest) as error:
             # A value that cannot be announced counts as the body's exception.
             raise failures.answer_to(error, task, delivered=attempt > 0) from None
 
-    def _announce(self, payload: Raw, context: TaskContext) -> None:
+    def _announce(self, payload: Raw, context: TaskContext) -> object:
         message = json.loads(bytes(payload))
         ORIGIN.set(Origin(ANNOUNCE, context.key))  # so that another attempt sends no callback twice
         task = self._task_of(message)
         with _waiting_for_mysql(task.backend, context):
+            if self._collects(task):
+                return announcing.run_with_backend(task, message, context)
             Run(task, message).announce(message["end"])
+        return None
+
+    def _run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
+        with outages.in_task(context):
+            return announcing.run_for_any_worker(self._celery, json.loads(bytes(payload)), context)
 
     def _announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
         with _waiting_for_mysql(self._celery.backend, context):
             revoking.tell_backend(self._celery, notice)
 
-    async def _failed(self, tx: Transaction, event: Event) -> None:
+    async def _failed(self, task: Any, tx: Transaction, event: Event) -> None:
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
         # Celery has learnt of such a failure when the task came to need its review.
         resolved_by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)
         if event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person:
-            await self._send_announcement(tx, event)
+            await announcing.send(tx, event, task, has_backend=self._collects(task))
         await self._failures(tx, event)
 
-    async def _send_announcement(self, tx: Transaction, event: Event) -> None:
-        end = {"state": event.state, "code": event.error_code}
-        if event.error_code == REVOKED and event.result:
-            end |= json.loads(event.result)  # the signal that has terminated the task
-        for (request,) in await tx.fetch(_REQUEST, {"key": event.key}):
-            sent = task_in(request, event.queue_id)
-            if sent.payload_version == PAYLOAD_VERSION:
-                task = announcement(json.loads(bytes(sent.payload)), **end)
-                for statement in writing.statements(task):
-                    await tx.execute(statement)
+    async def _resolved(self, task: Any, tx: Transaction, event: Event) -> None:
+        """A person has decided that a task has succeeded, so its chain goes on with the value that they have given."""
+        from receiver.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
+
+        if self._collects(task):
+            await announcing.send(tx, event, task, has_backend=True)
+        if (function := self._app.own_function_for(event)) is not None:
+            await running.run(function, transaction.call_of(tx), [event])
 
     async def _pass_on(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 
-def _waiting_for_mysql(backend: Any, context: TaskContext) -> AbstractContextManager[None]:
-    django_results.let_wait(backend)
+def _commit_with_body(tx: SyncTransaction, event: Event, collector: Collector) -> None:
+    from receiver.flows.conclusion import add_end  # a process that only defines tasks needs no lane
+    from receiver.handler.transaction import call_of
+
+    end, before = packing.unbounded(collector)
+    for writes in before:
+        writing.write_row(None, writes)
+    if not collector.is_empty:
+        add_end(call_of(tx).dbapi.transaction, event, end)
+
+
+def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
+    django_results.let_wait(result_backend)
     return outages.in_task(context)
 
 

@@ -46,7 +46,7 @@ def end_with(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bo
     except EncodeError:
         if is_needed:
             raise
-        common = _form(None, "json")
+        common = form_of(None, "json")
     end = {"state": "SUCCEEDED", **common}
     if common["type"] != _PICKLE and not _is_plain(value):
         for form in _exact_forms(value, conf, of_steps):
@@ -59,42 +59,44 @@ def value_in(end: Mapping[str, Any], conf: Any) -> object:
     """Return the value of an `end`, from the best form that this worker accepts. Raises kombu's errors."""
     if EXACT in end:
         try:
-            return _decode(end[EXACT], conf)
+            return decode(end[EXACT], conf)
         except (ContentDisallowed, DecodeError):
             _log.warning("return value not restored", form=end[EXACT]["type"], effect=f"it arrives as {end['type']}")
-    return _decode(end, conf)
+    return decode(end, conf)
 
 
 def _common_form(value: object, conf: Any, of_steps: Sequence[str], *, is_stored: bool) -> Form:
     """A value that the backend cannot store fails here, while the body can still be rolled back."""
     try:
-        return _form(value, conf.result_serializer)
+        return form_of(value, conf.result_serializer)
     except EncodeError:
         if is_stored:
             raise
     for name in of_steps:
         with suppress(EncodeError):
-            return _form(value, name)
-    return _form(value, "json")
+            return form_of(value, name)
+    return form_of(value, "json")
 
 
 def _exact_forms(value: object, conf: Any, of_steps: Sequence[str]) -> Iterator[Form]:
     """Yield the forms that the value can have, the most faithful first."""
     if _accepted(["pickle"], conf.accept_content):
         with suppress(EncodeError):
-            yield _form(value, "pickle")
+            yield form_of(value, "pickle")
     with suppress(TypeError, ValueError, RecursionError):
-        yield _form_of(_TAGGED, "utf-8", json.dumps(_tagged(value)))
+        yield _form(_TAGGED, "utf-8", json.dumps(_tagged(value)))
     for name in of_steps:
         with suppress(EncodeError):
-            yield _form(value, name)
+            yield form_of(value, name)
 
 
 def _can_replace(form: Form, common: Form, conf: Any, *, is_stored: bool) -> bool:
     """Whether a form can be read, and leaves the result in the backend as it is."""
     try:
-        restored = _decode(form, conf)
-        return not is_stored or form["type"] in {_PICKLE, _TAGGED} or _form(restored, conf.result_serializer) == common
+        restored = decode(form, conf)
+        return (
+            not is_stored or form["type"] in {_PICKLE, _TAGGED} or form_of(restored, conf.result_serializer) == common
+        )
     except (DecodeError, EncodeError):
         return False
 
@@ -110,16 +112,29 @@ def _accepted(names: Iterable[str], accept: Iterable[str]) -> list[str]:
     return [name for name in dict.fromkeys(names) if serialization.registry.name_to_type.get(name) in types]
 
 
-def _form(value: object, serializer: str) -> Form:
-    return _form_of(*serialization.dumps(value, serializer))
+def serializer_of(celery: Any, step: Mapping[str, Any]) -> str:
+    """Return the serializer with which a signature is sent."""
+    of_task = getattr(celery.tasks.get(step["task"]), "serializer", celery.conf.task_serializer)
+    return str((step.get("options") or {}).get("serializer") or of_task)
 
 
-def _form_of(content_type: str, encoding: str, data: str | bytes) -> Form:
+def form_of_json(text: str) -> Form:
+    """Return the form of a value that a person has given as JSON."""
+    return _form("application/json", "utf-8", text)
+
+
+def form_of(value: object, serializer: str) -> Form:
+    """Raises EncodeError."""
+    return _form(*serialization.dumps(value, serializer))
+
+
+def _form(content_type: str, encoding: str, data: str | bytes) -> Form:
     data = data.encode() if isinstance(data, str) else data
     return {"type": content_type, "encoding": encoding, "value": b64encode(data).decode()}
 
 
-def _decode(form: Mapping[str, Any], conf: Any) -> object:
+def decode(form: Mapping[str, Any], conf: Any) -> object:
+    """Undo `form_of`. Raises kombu's errors."""
     data = b64decode(form["value"])
     if form["type"] == _TAGGED:
         return _untagged(json.loads(data))

@@ -8,12 +8,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
-from receiver.celery import in_tests, large, outages
+from receiver.celery import alone, collecting, in_tests, large, outages
 from receiver.celery.messages import submission
 from receiver.celery.steps import is_successor
 from receiver.celery.transactional import is_transactional
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection, Executable
     from sqlalchemy.orm import Session
 
+    from receiver.celery.collecting import Collector, Rows
     from receiver.celery.messages import Message, Submission
 
 _SESSION: Final[ContextVar[Any]] = ContextVar("receiver_celery_session", default=None)
@@ -71,10 +72,31 @@ def publish(celery: Any, message: Message) -> None:
     headers = message["headers"]
     joins = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with in_tests.advising(celery):
-        if joins or _held_with(headers) is not None:
+        if (collector := collector_for(headers, joins=joins)) is not None:
+            task = submission(celery, message)
+            collector.add(task, rows_of(task), headers)
+        elif joins or _held_with(headers) is not None:
             send(headers, submission(celery, message))
         else:
             _commit_at_once(celery, message)
+
+
+def collector_for(headers: Mapping[str, Any], *, joins: bool) -> Collector | None:
+    """Return the collector if a message follows from the running task's end. `collecting` has the rule."""
+    if (collector := collecting.current()) is None:
+        return None
+    is_from_hook = collector.has_ended and joins and not _has_transaction()
+    return collector if is_from_hook or collecting.is_foretold(headers) else None
+
+
+def _has_transaction() -> bool:
+    if _SESSION.get() is not None or CURRENT.get() is not None:
+        return True
+    if not is_configured():
+        return False
+    from receiver.django.outbox import in_transaction
+
+    return in_transaction()
 
 
 def send(headers: Mapping[str, Any], task: Submission) -> None:
@@ -103,23 +125,15 @@ def _commit_at_once(celery: Any, message: Message) -> None:
         task = submission(celery, message)
     finally:
         ORIGIN.reset(token)
-    # In an empty context, because a result function may not write through another connection, and this one is meant.
-    if is_configured():
-        from receiver.django.outbox import row_in_project
-        from receiver.django.sending import send_alone
-
-        row, parts = _rows(task, row_in_project)
-        outages.call(Context().run, send_alone, row, OperationalError, parts)
-    else:
-        from receiver.outbox.alone import commit
-
-        row, parts = _rows(task, row_of)
-        outages.call(Context().run, commit, row, OperationalError, parts)
+    alone.commit(*rows_of(task))
 
 
-def _rows(task: Submission, make_row: Callable[..., dict[str, Any]]) -> tuple[dict[str, Any], list[Write]]:
+def rows_of(task: Submission, *, by_reference: bool = False) -> Rows:
     """Return the task's row for the outbox, and the statements that store its message if that is large."""
-    if not large.is_large(task):
+    make_row: Callable[..., dict[str, Any]] = row_of
+    if _SESSION.get() is None and is_configured():
+        from receiver.django.outbox import row_in_project as make_row
+    if not (by_reference or large.is_large(task)):
         return by_payload(make_row(*task), task.key), []
     row = by_payload(make_row(*large.by_reference(task)), task.key)
     return row, large.inserts_of(task, row["queue_id"])
@@ -130,43 +144,46 @@ def write(task: Submission, *, before: Sequence[Write] = ()) -> None:
 
     Raises InvalidRequest, the database's error inside a transaction, and kombu's OperationalError outside of one.
     """
-    call, session = CURRENT.get(), _SESSION.get()
-    if session is not None:
-        _write_in_session(session, task, before)
-    elif call is not None and call.dbapi.on_loop:
-        raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
-    elif is_configured():
-        from receiver.django import sending
-        from receiver.django.outbox import row_in_project
-
-        row, parts = _rows(task, row_in_project)
-        outages.call(sending.send, row, OperationalError, [*before, *parts])
-    elif call is not None:
-        for statement in statements(task, before):
-            call.sync_transaction.execute(statement)
-    else:
-        from receiver.outbox.alone import commit
-
-        row, parts = _rows(task, row_of)
-        outages.call(commit, row, OperationalError, [*before, *parts])
-
-
-def statements(task: Submission, before: Sequence[Write] = ()) -> Iterator[Executable]:
-    """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
-    from receiver.outbox.statement import statement_before, statement_of
-
-    row, parts = _rows(task, row_of)
-    yield from map(statement_before, [*before, *parts])
-    yield statement_of(row)
-
-
-def _write_in_session(session: Any, task: Submission, before: Sequence[Write]) -> None:
-    from receiver.celery import sessions, uncommitted
-
-    row, parts = _rows(task, row_of)
-    result = sessions.write(session, row, [*before, *parts])
+    row, parts = rows_of(task)
+    result = write_row(row, [*before, *parts])
     # The receiver commits the transaction of a result function unseen by SQLAlchemy. A sharded session's result does
     # not name its connection.
     if CURRENT.get() is None and hasattr(result, "connection"):
+        from receiver.celery import uncommitted
+
         labels = task.options.get("labels") or {}
-        uncommitted.watch(session, result.connection, labels.get("task", task.handler))
+        uncommitted.watch(_SESSION.get(), result.connection, labels.get("task", task.handler))
+
+
+def write_row(row: dict[str, Any] | None, before: Sequence[Write], *, joins: bool = True) -> Any:
+    """Like `write`, for a row of `rows_of` or for statements alone. Return the result of the session of `joining`."""
+    call, session = CURRENT.get(), _SESSION.get()
+    if session is not None and joins:
+        from receiver.celery import sessions
+
+        return sessions.write(session, row, before)
+    if call is not None and call.dbapi.on_loop:
+        raise TypeError(_ON_LOOP)  # the statement would wait for the loop that it blocks
+    if joins and is_configured():
+        from receiver.django import sending
+
+        outages.call(sending.send, row, OperationalError, before)
+    elif joins and call is not None:
+        for statement in _statements(row, before):
+            call.sync_transaction.execute(statement)
+    else:
+        alone.commit(row, before)
+    return None
+
+
+def statements(task: Submission) -> Iterator[Executable]:
+    """Yield the statements of SQLAlchemy that write a task. Execute each before taking the next."""
+    return _statements(*rows_of(task))
+
+
+def _statements(row: dict[str, Any] | None, before: Sequence[Write]) -> Iterator[Executable]:
+    from receiver.outbox.statement import statement_before, statement_of
+
+    yield from map(statement_before, before)
+    if row is not None:
+        yield statement_of(row)

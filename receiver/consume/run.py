@@ -19,10 +19,12 @@ from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, HTTPError, InvalidResponse, OrbitClient, TransportError
 from orbit.sdk.events.handling import SetHandler
 from orbit.sdk.usercode.functions import called
+from receiver.app.definition import App
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.own_retries import OwnRetries
 from receiver.embedded.halt import halt
+from receiver.flows.checks import Checks
 from receiver.handler.router import Router, has_batches
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queue import InboxQueue
@@ -40,6 +42,7 @@ from receiver.repair.prune.needs import require_needs
 from receiver.repair.prune.retention import Remover
 from receiver.repair.verify.examine import consistent
 from receiver.repair.verify.rules import Scope
+from receiver.restore.derived import compare_derived
 from receiver.restore.fence import Fence
 from receiver.restore.loss import LossCheck
 from receiver.restore.recovery import Recovery
@@ -149,7 +152,13 @@ async def consume(
         )
         early = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally)
         check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        relay = Relay(client, lanes, _never if settings.embedded else check.gone.removed_until, shutdown.drain)
+        relay = Relay(
+            client,
+            lanes,
+            _never if settings.embedded else check.gone.removed_until,
+            shutdown.drain,
+            _checks(client, lanes, settings, admission),
+        )
         tables_fit = partial(consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, tables_fit)
         loss = LossWatch(
@@ -263,6 +272,20 @@ async def reach_orbit(call: Callable[[], Awaitable[T]], *, has_answered: bool = 
         failures += 1
         _log.warning("Orbit is not available yet", reason=reason, delay_s=round(delay_s, 3))
         await asyncio.sleep(delay_s)
+
+
+def _checks(
+    client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, admission: Admission
+) -> Callable[[], Awaitable[int]] | None:
+    """Return the check of blocked rows. Only an App's views show that the rows of its result functions are stored."""
+    if not isinstance(settings.handler, App):
+        return None
+    return Checks(
+        lanes,
+        settings.credentials.queue_id,
+        lambda: [settings.consumer_name, *admission.earlier_names],
+        partial(compare_derived, client, lanes),
+    ).check_due
 
 
 async def _never() -> None:

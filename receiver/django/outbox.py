@@ -11,7 +11,7 @@ from django.db.transaction import TransactionManagementError
 
 from receiver.django.installed import ALIAS_SETTING, alias, receiver_name
 from receiver.inbox.outbox_errors import outbox_advice
-from receiver.outbox import tenants
+from receiver.outbox import after, tenants
 from receiver.outbox.activity import note_write
 from receiver.outbox.insert import insert_for
 from receiver.outbox.progress import parameters
@@ -35,7 +35,7 @@ _MIGRATE: Final = "`python manage.py migrate receiver --skip-checks`"
 class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
     """A task was not written, because it would not have been committed together with any rows."""
 
-    row: dict[str, Any]
+    row: dict[str, Any] | None
     """The checked values of the task's INSERT, for a caller that may commit it by itself."""
 
 
@@ -76,7 +76,7 @@ def has_transaction(connection: Any) -> bool:
     return bool(connection.in_atomic_block or not autocommit)
 
 
-def write(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
+def write(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     """Execute the INSERT of a row in Django's open transaction. Raises as `submit` does."""
     connection = connections[alias()]
     _require_mysql(connection)
@@ -90,8 +90,15 @@ def write(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
     insert(row, connection, before)
 
 
-def insert(row: dict[str, Any], connection: Any, before: Sequence[Write] = ()) -> None:
-    """Execute the INSERT of a row on a connection of Django, with or without a transaction."""
+def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Write] = ()) -> None:
+    """Execute `before`, and the INSERT of a row if there is one, on a connection of Django."""
+    if row is None:
+        execute(before, connection)
+        return
+    if keys := after.keys_to_find(row):
+        with connection.cursor() as cursor:
+            cursor.execute(_for_outbox(after.query_for(keys, row["queue_id"]), connection), ())
+            after.require_found(keys, cursor.fetchall())
     database, sql = _database_of(connection), insert_for(row)
     if _is_shared() is not None or not database:
         execute([*before, (sql, row)], connection)

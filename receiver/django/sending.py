@@ -26,7 +26,7 @@ _BUSY_S: Final = 10
 _LOST: Final = (InterfaceError, OperationalError)
 
 
-def send(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
+def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
     if _on_loop():
         _beside_loop(row, failure, before)
@@ -34,7 +34,7 @@ def send(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] 
         _write(row, failure, before)
 
 
-def send_alone(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
+def send_alone(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Commit a task on a connection of our own, even if the caller has a transaction. Raises as `send` does."""
     with _unconfirmed_as(failure):
         if _on_loop():
@@ -44,7 +44,7 @@ def send_alone(row: dict[str, Any], failure: type[Exception], before: Sequence[W
             _commit_on_own_connection(row, before)
 
 
-def commit(row: dict[str, Any], before: Sequence[Write] = ()) -> None:
+def commit(row: dict[str, Any] | None, before: Sequence[Write] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
     connection = connections[alias()]
     if connection.connection is not None and not before:  # several statements need a transaction of our own
@@ -71,7 +71,7 @@ def fetch_alone(query: str, values: Mapping[str, Any], failure: type[Exception])
         raise failure(outbox_advice(error) or str(error)) from error
 
 
-def _write(row: dict[str, Any], failure: type[Exception], before: Sequence[Write]) -> None:
+def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write]) -> None:
     if outbox.in_transaction():
         outbox.write(row, before)
     else:
@@ -79,7 +79,7 @@ def _write(row: dict[str, Any], failure: type[Exception], before: Sequence[Write
             commit(row, before)
 
 
-def _beside_loop(row: dict[str, Any], failure: type[Exception], before: Sequence[Write]) -> None:
+def _beside_loop(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write]) -> None:
     """Only a thread that waits in `async_to_sync` can have a transaction."""
     job = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
@@ -101,9 +101,9 @@ def _on_loop() -> bool:
     return True
 
 
-def _commit_on_own_connection(row: dict[str, Any], before: Sequence[Write]) -> None:
+def _commit_on_own_connection(row: dict[str, Any] | None, before: Sequence[Write]) -> None:
     def insert(connection: Any) -> None:
-        with transaction_on(connection) if before else nullcontext():
+        with transaction_on(connection) if len(before) + (row is not None) > 1 else nullcontext():
             outbox.insert(row, connection, before)
 
     insert_alone(_database(), _connect, insert, _LOST)

@@ -41,7 +41,7 @@ from receiver.handler.function import Function, unsuitable
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
-from receiver.handler.router import NoRoute, Router, line_of_router, route
+from receiver.handler.router import NoRoute, Router, concluder_of, line_of_router, route, shown_to
 from receiver.handler.transaction import OnResult, Transaction, begin_call
 from receiver.handler.watch import late_write, watch
 from receiver.inbox.outbox_errors import outbox_advice
@@ -91,6 +91,7 @@ class Handler:
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else Function(handler)
         self._mistakes = mistakes or Mistakes()
+        self._conclude = concluder_of(handler) if isinstance(handler, Router) else None
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Group the events into calls: one for each event, and one for all events of a batch function.
@@ -124,6 +125,8 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
+        if isinstance(self._target, Router):
+            events = shown_to(self._target, events)
         watch()
         moved: dict[Function, Exception | None] = {}
         while True:
@@ -143,6 +146,15 @@ class Handler:
             if failure is not None:
                 raise _failed(function, events[0], failure)
         await call.dbapi.clean_up()
+
+    async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
+        """Let an App write what follows from the events. Raises StatementFailed. Safe to cancel."""
+        if self._conclude is not None:
+            await self._conclude(transaction, events, replayed=self._is_replay_of(events))
+
+    def _is_replay_of(self, _events: Sequence[Event]) -> bool:
+        """Whether the handler has had one of these events before a restore."""
+        return False
 
     async def finish(self, waiting: Sequence[CallScope], ending: Ending | None) -> None:
         """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""

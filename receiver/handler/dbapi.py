@@ -76,7 +76,7 @@ class GuardedConnection(PoolProxiedConnection):
         self.application = application
         self.guard = Guard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
-        self._transaction = transaction
+        self.transaction = transaction
         self._encoders = values.encoders(backslashes=not application.doubles_quotes)
         self._turn = asyncio.Lock()
         self._running = 0
@@ -113,7 +113,7 @@ class GuardedConnection(PoolProxiedConnection):
             return ", ".join(map(self.escape, value.values)) or values.NOTHING
         written: str = converters.escape_item(value, "utf8mb4", self._encoders)
         if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
-            in_utc = not offset and self._transaction.time_zone in {None, "+00:00"}
+            in_utc = not offset and self.transaction.time_zone in {None, "+00:00"}
             return written if in_utc else timestamps.marked(written, value)
         return written
 
@@ -171,17 +171,17 @@ class GuardedConnection(PoolProxiedConnection):
                     # The server would close the connection, which looks like an outage.
                     self.refuse("a statement is larger than the server's max_allowed_packet")
                 if self.undoable and not self._sent:
-                    await self._transaction.run_as_application(b"SAVEPOINT `before call`")
+                    await self.transaction.run_as_application(b"SAVEPOINT `before call`")
                 self._sent = True
-                return await self._transaction.run_as_application(data), savepoint
+                return await self.transaction.run_as_application(data), savepoint
         finally:
             self._running -= 1
 
     async def _with_moments(self, sql: str) -> str:
-        statement, known = timestamps.Marked(sql, self.guard.opaque), _tables.setdefault(self._transaction, {})
+        statement, known = timestamps.Marked(sql, self.guard.opaque), _tables.setdefault(self.transaction, {})
         if (names := statement.names) not in known:
             tables: dict[str, dict[str, str]] = {}
-            for table, column, kind in await self._transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
+            for table, column, kind in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
                 tables.setdefault(table, {})[column] = kind
             known[names] = tables
         return statement.text(known[names])
@@ -230,7 +230,7 @@ class GuardedConnection(PoolProxiedConnection):
         if self._sent:
             if not self.undoable:
                 raise NeedsSavepoint
-            await self._transaction.run_as_application(b"ROLLBACK TO `before call`")
+            await self.transaction.run_as_application(b"ROLLBACK TO `before call`")
             await self.clean_up()
 
     async def clean_up(self) -> None:
@@ -239,4 +239,4 @@ class GuardedConnection(PoolProxiedConnection):
         Safe to cancel: a cancellation closes the connection, which removes them too.
         """
         for sql in self.guard.resets():
-            await self._transaction.run_as_application(sql.encode())
+            await self.transaction.run_as_application(sql.encode())

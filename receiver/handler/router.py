@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
 from receiver.handler.function import Function, unsuitable
 from receiver.inbox.outcome import NoRoute as NoRoute  # noqa: PLC0414 - exported
 
 if TYPE_CHECKING:
+    from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from receiver.handler.transaction import SyncTransaction, Transaction
 
@@ -18,6 +19,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 OTHERS: Final = "*"
 STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
+
+
+class Conclude(Protocol):
+    """The last step of a transaction. Its events are `replayed` if one of them was stored before a restore."""
+
+    async def __call__(self, transaction: mysql.Transaction, events: Sequence[Event], *, replayed: bool) -> None:
+        """Raises the errors of the transaction's statements. Safe to cancel."""
 
 
 class Router:
@@ -77,7 +85,18 @@ class Router:
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
-            await run(function, call, [event])
+            await run(function, call, [self._shown(event)])
+        self._conclude_one(call.dbapi.transaction, event)
+
+    def _shown(self, event: Event) -> Event:
+        """Return an event as its function gets it."""
+        return event
+
+    def _concluder(self) -> Conclude | None:
+        """Return what writes the rows that follow from a store's results, after their calls. Only an App has such."""
+
+    def _conclude_one(self, transaction: mysql.Transaction, event: Event) -> None:
+        """Have those rows written for an event that a wrapping handler has routed."""
 
     def _function_for(self, event: Event) -> Function | None:
         by_state = self._routes.get(event.handler or OTHERS, self._routes.get(OTHERS))
@@ -106,6 +125,16 @@ class Router:
 def route(router: Router, event: Event) -> Function | None:
     """Return the function for an event, or None if it needs no call. Raises NoRoute."""
     return router._function_for(event)  # noqa: SLF001 - hidden from users only
+
+
+def shown_to(router: Router, events: Iterable[Event]) -> list[Event]:
+    """Return events as a router's functions get them."""
+    return [router._shown(event) for event in events]  # noqa: SLF001 - hidden from users only
+
+
+def concluder_of(router: Router) -> Conclude | None:
+    """Return the last step for the transactions of one store."""
+    return router._concluder()  # noqa: SLF001 - hidden from users only
 
 
 def has_batches(handler: object) -> bool:

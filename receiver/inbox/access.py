@@ -20,12 +20,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _PARAMETER: Final = re.compile(r"\$(\w+)")
+_DRIVERS_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
 def sql(text: str) -> Statement:
     """Return a statement whose parameters are written as `$name`. `$scope` selects the rows of one receiver."""
     text = text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id")
     return Statement(_PARAMETER.sub("%s", text), tuple(_PARAMETER.findall(text)))
+
+
+def named(text: str) -> Statement:
+    """Return a statement whose parameters are written as `%(name)s`, because a sender's driver executes it too."""
+    return Statement(_DRIVERS_PARAMETER.sub("%s", text), tuple(_DRIVERS_PARAMETER.findall(text)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,6 +94,9 @@ class Dispatcher(Protocol):
         Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`.
         """
 
+    async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
+        """Write what follows from the events after all their calls, also from those that needed none."""
+
     async def finish(self, waiting: Sequence[Any], ending: Ending | None) -> None:
         """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
 

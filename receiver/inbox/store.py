@@ -221,6 +221,8 @@ class Store:
             if unknown := {one.event_id: error for one in due if (error := refusal(self.on_result, one))}:
                 raise _Conflicts(unknown)
             await calls.handle(transaction, due)
+            if self.on_result is not None:
+                await self.on_result.conclude(transaction, due)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
         return older | handled | {event.event_id: _FIRST for event in events}

@@ -4,6 +4,7 @@
     session.execute(outbox.task("shop.charge", {"cents": 1999}, key="order-17"))
 
 request, keys         the row of a task, and its key if it is submitted without one
+after                 the row of a task that waits for others
 insert, statement     the INSERT that the application runs: as text, and for SQLAlchemy
 order                 the place of a new row in the relay's line, and how late a waiting row is
 alone, idle           commits a task by itself, and keeps the connections for that

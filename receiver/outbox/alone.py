@@ -20,7 +20,7 @@ from receiver.outbox.idle import ANSWER_S, LOCK_S, fetch_on, insert_alone, trans
 from receiver.outbox.insert import Write, insert_for
 
 
-def commit(row: dict[str, Any], failure: type[Exception], before: Sequence[Write] = ()) -> None:
+def commit(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[Write] = ()) -> None:
     """Raises SettingsError and InvalidDSN, and `failure` after an error of the database. The task may then be there."""
     text = Environment(os.environ).secret(DSN_VARIABLE)
     try:
@@ -38,12 +38,13 @@ def fetch(query: str, values: Mapping[str, Any], failure: type[Exception]) -> li
         raise failure(outbox_advice(error) or str(error)) from error
 
 
-def _insert(row: dict[str, Any], before: Sequence[Write], connection: Any) -> None:
-    with transaction_on(connection) if before else nullcontext(), connection.cursor() as cursor:
-        for sql, values in before:
+def _insert(row: dict[str, Any] | None, before: Sequence[Write], connection: Any) -> None:
+    writes = before if row is None else [*before, (insert_for(row), row)]
+    with transaction_on(connection) if len(writes) > 1 else nullcontext(), connection.cursor() as cursor:
+        for sql, values in writes:
             cursor.execute(sql, values)
-        cursor.execute(insert_for(row), row)
-    note_write()
+    if row is not None:
+        note_write()
 
 
 def _connect(text: str) -> Any:

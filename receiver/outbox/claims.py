@@ -45,7 +45,10 @@ _NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
 
 FIRST_DUE: Final = sql(
-    "SELECT " + ", ".join(f"(SELECT due_at {_DUE.format(queue)} ORDER BY due_at LIMIT 1)" for queue in ("$own", "''"))
+    "SELECT "
+    + "".join(f"(SELECT due_at {_DUE.format(queue)} ORDER BY due_at LIMIT 1), " for queue in ("$own", "''"))
+    + "EXISTS (SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
+    " WHERE state = 'blocked' AND queue_id IN ($own, '') AND due_at <= UTC_TIMESTAMP(6))"
 )
 LOCK_DUE: Final = sql(
     f"SELECT {_NAMES}, IF(LENGTH(request) <= {_SMALL_BYTES}, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
@@ -94,11 +97,21 @@ class InPlace(NamedTuple):
     key: str = ""
 
 
-async def due_queues(transaction: Transaction, queue_id: str) -> list[str]:
-    """Return which of this queue and NO_QUEUE have due rows, first the one that has waited longer."""
-    (times,) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
+class Due(NamedTuple):
+    """Which of a relay's queue and NO_QUEUE have due rows, first the one that has waited longer.
+
+    `has_blocked` says that the check of a blocked row is due.
+    """
+
+    queues: list[str]
+    has_blocked: bool
+
+
+async def poll(transaction: Transaction, queue_id: str) -> Due:
+    """Return what is due for the relay of this queue."""
+    ((*times, has_blocked),) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
     due = [(valid_time(at), name) for at, name in zip(times, (queue_id, NO_QUEUE), strict=True) if at]
-    return [name for _, name in sorted(due)]
+    return Due([name for _, name in sorted(due)], bool(has_blocked))
 
 
 async def claim(
@@ -140,6 +153,8 @@ async def settle(transaction: Transaction, queue_id: str, outcomes: Mapping[Clai
     ):
         if (outcome := tried.get((key, sha256))) is None:
             continue  # it was discarded, and another task has taken its key
+        if state == State.SUBMITTED:
+            continue  # by now, the row may name a person's retry of that task
         if outcome.state is State.SUBMITTED:  # also after a discard, which has come too late
             submitted[key] = outcome.task_id
         elif state == State.WAITING:

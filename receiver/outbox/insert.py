@@ -80,14 +80,15 @@ def by_payload(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Return the values of `row_of` for an app's task with this key."""
     if isinstance(key, DerivedKey):
         if (source := REPLAYED_TASK.get()) is not None:
-            row = row | {"state": "refused", "reason": unchecked_reason(source)}
+            row = row | {"state": row.get("state", "refused"), "reason": unchecked_reason(source)}
         return row | _compared(b"", b"")  # every payload begins with nothing
-    request = bytes.fromhex(row["request_hex"])
+    length = 2 * row["request_bytes"]
+    request, after_hex = bytes.fromhex(row["request_hex"][:length]), row["request_hex"][length:]
     written = bytes(_decode(request).payload)
     # Stored with sorted members, so that equal payloads have equal texts. Rows of 0.4.0 have them as they were written.
     ordered = strict.canonical(strict.parse(written, max_bytes=len(written)))
     request = request.replace(_BEFORE + written, _BEFORE + ordered, 1)
-    stored = {"request_hex": request.hex(), "request_bytes": len(request)}
+    stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
     return row | stored | _compared(ordered + _AFTER, written + _AFTER)
 
 

@@ -7,6 +7,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
+from receiver.outbox.after import BLOCKED
 from receiver.outbox.keys import DIGEST_LABEL
 
 if TYPE_CHECKING:
@@ -16,12 +17,16 @@ REASON_LENGTH: Final = 500
 
 
 class State(StrEnum):
-    """The column `state`. A refused row is set aside until a person retries or discards it."""
+    """The column `state`. A refused row is set aside until a person retries or discards it.
+
+    A blocked row waits for other tasks; see `receiver.flows`.
+    """
 
     WAITING = "waiting"
     SUBMITTED = "submitted"
     REFUSED = "refused"
     DISCARDED = "discarded"
+    BLOCKED = BLOCKED
 
 
 class SendResult(NamedTuple):

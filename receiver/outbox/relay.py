@@ -54,6 +54,7 @@ class Relay:
     """Submits the tasks of the client's queue. Any number of relays can share a table.
 
     `removed_until` asks up to when Orbit's retention has removed tasks. After `draining`, nothing more is claimed.
+    `check_blocked` looks at the blocked rows that are due, and returns their number. Only an App's receiver has it.
     """
 
     def __init__(
@@ -62,11 +63,14 @@ class Relay:
         lanes: LanePool,
         removed_until: Callable[[], Awaitable[str | None]],
         draining: asyncio.Event,
+        check_blocked: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._client = client
         self._lanes = lanes
         self._removed_until = removed_until
         self._draining = draining
+        self._check_blocked = check_blocked
+        self._checking: asyncio.Task[None] | None = None
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
         self.activity = Activity()
@@ -86,9 +90,10 @@ class Relay:
                 while True:
                     await self._step()
             finally:
-                for task in self._sending:
+                running = [*self._sending, *filter(None, [self._checking])]
+                for task in running:
                     task.cancel()
-                await asyncio.gather(*self._sending, return_exceptions=True)
+                await asyncio.gather(*running, return_exceptions=True)
 
     async def finish(self) -> None:
         """Give the batches that are under way a moment, so that the next instance need not wait. Safe to cancel."""
@@ -122,11 +127,14 @@ class Relay:
 
     async def _claim(self) -> int:
         """Begin to send a batch, if any rows are due. Return the number of its rows."""
-        poll = partial(claims.due_queues, queue_id=self._queue_id)
-        queues = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
-        if queues is None:
+        poll = partial(claims.poll, queue_id=self._queue_id)
+        due = await if_migrated(self._lanes.read(poll, budget_s=CALL_S))
+        if due is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
-        for queue_id in queues or ():
+            return 0
+        if due.has_blocked:
+            self._begin_checks()
+        for queue_id in due.queues:
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             choose = queue_id == NO_QUEUE and not ambiguous
             claim = partial(claims.claim, queue_id=queue_id, own=self._queue_id, choose=choose)
@@ -142,6 +150,24 @@ class Relay:
                 self._sending.add(asyncio.create_task(self._send(queue_id, rows, ambiguous), name="receiver-relay"))
                 return len(rows)
         return 0
+
+    def _begin_checks(self) -> None:
+        """The checks run beside the relay, so that a large join holds up no other task."""
+        if self._checking is not None and self._checking.done():
+            self._checking.result()
+            self._checking = None
+        if self._checking is None and self._check_blocked is not None:
+            self._checking = asyncio.create_task(self._check(self._check_blocked), name="receiver-joins")
+
+    async def _check(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
+        try:
+            while not self._draining.is_set() and await check_blocked():
+                self.activity.note()
+        except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
+            if isinstance(error, NotCommitted) and not error.kind.passes:
+                self._report(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
+                await asyncio.sleep(LONGEST_PAUSE_S)
+            await asyncio.sleep(random.random())  # noqa: S311
 
     async def _send_in_place(
         self, queue_id: str, claim: Callable[..., Awaitable[list[Claimed]]], ambiguous: bool

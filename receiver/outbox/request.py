@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from types import MappingProxyType
 from typing import Any, Final, TypedDict, cast
@@ -23,6 +23,7 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
+from receiver.outbox.after import after_of, blocked
 from receiver.outbox.order import head_start_s
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
@@ -41,9 +42,11 @@ _decode: Final = msgspec.json.Decoder(SubmitTask).decode
 
 
 class Options(TypedDict, total=False):
-    """The options of `OrbitClient.submit`, with the same defaults, and the queue."""
+    """The options of `OrbitClient.submit`, with the same defaults, the queue, and the tasks to wait for."""
 
     queue_id: str | None
+    after: Iterable[str] | None
+    after_any_end: bool
     labels: dict[str, str] | None
     version: str
     payload_version: str
@@ -65,6 +68,7 @@ def row_of(
     """Return the values of the INSERT. Raises InvalidRequest, and TypeError for an unknown option."""
     given: dict[str, Any] = {**_DEFAULTS, **options}
     queue_id = given.pop("queue_id", None)
+    awaited, any_end = given.pop("after", None), given.pop("after_any_end", False)
     check_names(given, Options.__annotations__)
     handler, key = plain(handler), plain(key)
     for name, value in (("handler", handler), ("key", key)):
@@ -98,7 +102,7 @@ def row_of(
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
-    return row
+    return blocked(row, after) if (after := after_of(key, awaited, any_end)) else row
 
 
 def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -33,13 +33,14 @@ from receiver.handler.current import BEFORE_TASK, CURRENT
 from receiver.handler.guard import NotAllowed
 from receiver.inbox.outbox_errors import outbox_advice
 from receiver.inbox.schema import receiver_outbox
+from receiver.outbox import after
 from receiver.outbox.activity import note_write
 from receiver.outbox.insert import BY_CONTENT, BY_EITHER_CONTENT, BY_PAYLOAD, PAYLOAD_PARAMETERS
 from receiver.outbox.progress import query
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from sqlalchemy import BindParameter, ColumnElement
     from sqlalchemy.engine import ExceptionContext
@@ -69,6 +70,8 @@ class TaskInsert(Insert):
 
     inherit_cache = True
     key: str
+    awaited: tuple[Sequence[str], str] = ((), "")
+    """The keys of the tasks that it waits for, and its queue."""
 
 
 class _Query(TextClause):
@@ -124,7 +127,7 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
     After the COMMIT, a running receiver submits the task. The same key with the same content is one task; with other
     content, executing raises IntegrityError. The options are those of `OrbitClient.submit`. `queue_id` is only needed
     if receivers of several queues share the database. Its default is the event's queue in a handler, and otherwise
-    ORBIT_QUEUE_ID.
+    ORBIT_QUEUE_ID. With `after`, the task waits until the tasks with these keys have succeeded.
 
     Raises InvalidRequest for a task that Orbit would refuse because of its form.
     """
@@ -141,6 +144,7 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
         for check in BEFORE_TASK:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
+    awaited = after.keys_to_find(row), row["queue_id"]
     request = _Request(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST.set(weakref.ref(request))
     if call is not None:
@@ -154,7 +158,7 @@ def statement_of(row: dict[str, Any]) -> TaskInsert:
     insert = _SHARED.values(**row, due_at=due_at, request=bindparam("request_hex", type_=_HEX, callable_=request.take))
     # Each dialect of SQLAlchemy sets this member for its own upsert, so it is compiled and is part of the cache key.
     insert._post_values_clause = if_known  # noqa: SLF001
-    insert.key = row["operation_key"]
+    insert.key, insert.awaited = row["operation_key"], awaited
     return insert
 
 
@@ -225,6 +229,14 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
             raise InvalidRequest(
                 "outbox.task needs a transaction, but this connection has autocommit: turn that off, or execute BEGIN"
             ) from None
+
+
+@event.listens_for(Engine, "do_execute")
+def _require_awaited(cursor: Any, _text: str, _values: object, context: Any) -> None:
+    """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
+    if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited[0]:
+        cursor.execute(after.query_for(*insert.awaited))
+        after.require_found(insert.awaited[0], cursor.fetchall())
 
 
 def _or_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any]:

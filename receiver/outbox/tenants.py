@@ -16,7 +16,7 @@ from orbit.runtime.settings import Environment, SettingsError
 
 VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
 
-_TABLE: Final = re.compile(r"\b(INTO|FROM|JOIN) (?=receiver_)")
+_TABLE: Final = re.compile(r"\b(INTO|FROM|JOIN|UPDATE) (?=receiver_)")
 _WARNING: Final = (
     "A task was written into the outbox of the database %r, but the configured database is %r, whose workers will never"
     f" run it. Set {VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a worker of its own."

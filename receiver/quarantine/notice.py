@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
@@ -10,20 +9,19 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.app import exactly_once
+from receiver.inbox.access import named
 from receiver.outbox.insert import by_payload, insert_for
 from receiver.outbox.request import row_of
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
-
 _log: Final = get_logger(__name__)
 
 
 def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str, Any] | None:
     """Return the row for the outbox, or None if the event is no body of Celery. Without `end`, a person has decided."""
-    if exactly_once.versions_in(event) != exactly_once.CELERY:
+    if exactly_once.versions_in(event) not in exactly_once.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
         _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
@@ -38,5 +36,4 @@ def notice_of(event: Event, end: Mapping[str, object] | None = None) -> dict[str
 
 def named_insert(row: dict[str, Any]) -> Statement:
     """Return the INSERT of such a row, in the form that a lane executes."""
-    text = insert_for(row)
-    return Statement(_PARAMETER.sub("%s", text), tuple(_PARAMETER.findall(text)))
+    return named(insert_for(row))

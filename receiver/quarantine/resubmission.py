@@ -66,7 +66,7 @@ async def waiting(app: App, quarantine: Quarantine) -> list[str]:
 
 def is_ready(app: App, event: Event) -> bool:
     """Whether the event waits for a body whose task has lost the option. With it, a worker would hand it back again."""
-    if exactly_once.versions_in(event) == exactly_once.CELERY and app.celery is not None:
+    if exactly_once.versions_in(event) in exactly_once.CELERY_BODIES and app.celery is not None:
         from receiver.celery import messages  # Celery is optional
 
         return messages.is_ordinary(app.celery, messages.message_in(exactly_once.payload_in(event)))

@@ -40,6 +40,9 @@ class ReplayHandler(Handler):
             calls += super().split(list(run))
         return calls
 
+    def _is_replay_of(self, events: Sequence[Event]) -> bool:
+        return any(event.event_id in self._acknowledged for event in events)
+
     async def invoke(
         self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
     ) -> None:

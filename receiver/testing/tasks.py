@@ -27,6 +27,7 @@ from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import dsn_of_async_tests, dsn_of_tests
 from receiver.django.installed import receiver_name
+from receiver.flows.checks import Checks
 from receiver.handler.adapters import as_handler
 from receiver.inbox.access import Rows, sql
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
@@ -54,6 +55,11 @@ _WAITING: Final = sql(
     "SELECT operation_key, queue_id, request, created_at FROM receiver_outbox WHERE state = 'waiting'"
     " ORDER BY due_at, operation_key LIMIT 100000"
 )
+_WITH_AFTER: Final = sql(
+    "SELECT operation_key, queue_id FROM receiver_outbox WHERE state = 'blocked'"
+    " AND due_at < UTC_TIMESTAMP() + INTERVAL 1 YEAR LIMIT 100000"
+)
+"""The check of a chord's row is never due."""
 
 
 class TaskFailed(Exception):
@@ -78,7 +84,7 @@ async def run_tasks(
     dsn = dsn or await dsn_of_async_tests()
     events: list[Event] = []
     async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
-        while tasks := await _waiting(lane, delayed=not events):
+        while tasks := await _waiting(lane, name or receiver_name(), delayed=not events):
             for key, queue_id, task in tasks:
                 handler = _handler_of(app, task)
                 task_id = new_id()
@@ -132,8 +138,10 @@ def run_tasks_sync(
     return asyncio.run(run_tasks(app, dsn=dsn or dsn_of_tests(), name=name, raise_errors=raise_errors))
 
 
-async def _waiting(lane: Lane, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
+async def _waiting(lane: Lane, name: str, *, delayed: bool) -> list[tuple[str, str, SubmitTask]]:
     """Return the tasks by priority and age. A test waits for no delay, so a delay changes no task's place here."""
+    for key, queue_id in await Rows(lane, {}, CALL_S).fetch(_WITH_AFTER):
+        await Checks(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await Rows(lane, {}, CALL_S).fetch(_WAITING)
     rows = sorted(rows, key=lambda row: valid_time(row[3]))
     tasks = [(key, queue_id, task_in(request, queue_id)) for key, queue_id, request, _ in rows]
@@ -172,7 +180,7 @@ async def _run(
         report, errors = await _attempt(handler, task, context)
         result = None if report.result is None else msgspec.Raw(report.result.encode())
         if report.outcome is Outcome.SUCCEEDED:
-            return {"result": result}
+            return {"result": result, "attempt_id": context.attempt_id}
         if report.outcome is Outcome.CANCELLED and not uncertain:
             return {"state": "CANCELLED", "error_code": report.error_code, "result": result}
         if raise_errors:

@@ -430,7 +430,7 @@ async def test_statements_read_few_rows_of_a_large_table(application, receiver):
         return sum(int(count) for _, count in found)
 
     async def round_of_the_relay(transaction):
-        first, _ = await claims.due_queues(transaction, application.queue_id)
+        first, _ = (await claims.poll(transaction, application.queue_id)).queues
         claimed = await claims.claim(transaction, first, 10, own=application.queue_id, choose=True)
         outcomes = dict.fromkeys(claimed, SendResult(State.SUBMITTED, task_id="1" * 32))
         await claims.settle(transaction, "", outcomes, own="0" * 32)

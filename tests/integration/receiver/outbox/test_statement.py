@@ -195,7 +195,7 @@ def test_what_orbit_would_refuse_is_refused_at_once(wrong, named):
 def test_it_has_all_options_of_submit_that_belong_to_the_task():
     others = {"self", "handler", "payload", "key", "patience_s"}
     assert (
-        Options.__annotations__.keys() - {"queue_id"}
+        Options.__annotations__.keys() - {"queue_id", "after", "after_any_end"}
         == inspect.signature(OrbitClient.submit).parameters.keys() - others
     )
     with pytest.raises(TypeError, match="delay"):

@@ -1,0 +1,225 @@
+"""Celery's result backend in the application's database: `result_backend = "receiver.celery:Backend"`.
+
+What belongs to a task's end is only collected, and commits with the task's result; see `collecting`. All else, such as
+`update_state`, commits at once on a connection of our own, as it would with Redis. Reads use such a connection too, so
+they see what is committed now, whatever the caller's transaction has seen.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from celery import states
+from celery.app import backends
+from celery.backends.base import BaseBackend
+from celery.exceptions import BackendError, ImproperlyConfigured
+from celery.result import result_from_tuple
+from kombu.exceptions import EncodeError
+from kombu.utils.functional import LRUCache
+
+from receiver.celery import alone, chords, collecting
+from receiver.celery.apps import celery_apps
+from receiver.celery.messages import MESSAGE_BYTES
+from receiver.flows import results
+from receiver.flows.chords import NEVER_S
+from receiver.flows.end import Member, State
+from receiver.flows.results import stored_id
+
+_IDS_AT_ONCE: Final = 200
+_OPEN_CHORDS_MOST: Final = 1000
+"""Chords that are nested are open at the same time, and one whose sender has raised an exception stays open."""
+
+
+class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
+    """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is away."""
+
+    supports_autoexpire = True
+    supports_native_join = True
+    supports_result_compression = True
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_OPEN_CHORDS_MOST)
+        """For each chord that is being sent, how to write its size."""
+
+    def as_uri(self, include_password: bool = False) -> str:
+        """Return the text for banners and logs."""
+        return "receiver.celery:Backend"
+
+    def mark_as_done(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+        """From here on, the running task's end is collected. The same holds for the next three methods."""
+        _note_end(task_id)
+        return super().mark_as_done(task_id, *arguments, **options)
+
+    def mark_as_failure(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+        """See `mark_as_done`."""
+        _note_end(task_id, failed=True)
+        return super().mark_as_failure(task_id, *arguments, **options)
+
+    def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+        """See `mark_as_done`."""
+        _note_end(task_id)
+        return super().mark_as_retry(task_id, *arguments, **options)
+
+    def mark_as_revoked(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+        """See `mark_as_done`."""
+        _note_end(task_id)
+        return super().mark_as_revoked(task_id, *arguments, **options)
+
+    def _store_result(
+        self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object
+    ) -> object:
+        """Raises EncodeError for a value that is too large, with which the tracer fails the task."""
+        row = self._row(task_id, result, state, traceback, request)
+        if (collector := collecting.after_end()) is None:
+            running = collecting.current()
+            alone.commit(None, results.write_state(row, running.task_id if running else None))
+        elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
+            collector.states[row.id] = row
+        return result
+
+    def _row(self, task_id: str, result: object, state: str, traceback: str | None, request: Any) -> State:
+        meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
+        if getattr(request, "chord", None):
+            meta["root_id"] = request.root_id  # for the callback
+        serialized = self.encode(meta)
+        if len(serialized) > MESSAGE_BYTES and (size := len(self.encode(result))) > MESSAGE_BYTES:
+            raise EncodeError(
+                f"the value of task {task_id} has {size} bytes, but at most {MESSAGE_BYTES} are allowed; store the data"
+                " elsewhere, and return its key"
+            )
+        collector = collecting.current()
+        is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
+        return State(stored_id(task_id), stored_id(state), results.content_of(serialized), self._expires_s, not is_own)
+
+    @property
+    def _expires_s(self) -> int:
+        """As in Celery, results never expire with None or 0."""
+        return min(math.ceil(float(self.expires or 0)) or NEVER_S, NEVER_S)
+
+    def _get_task_meta_for(self, task_id: str) -> dict[str, Any]:
+        """A hook of the running task sees its end, as it would with any other backend."""
+        result_id, collector = stored_id(task_id), collecting.current()
+        if collector is not None and (own := collector.states.get(result_id)) and own.expires_s:
+            return self.meta_in(own.content)
+        for _, content in self.read(results.READ, [result_id]):
+            return self.meta_in(content)
+        return {"status": states.PENDING, "result": None}
+
+    def get_many(
+        self,
+        task_ids: Collection[str],
+        *,
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_message: Callable[[dict[str, Any]], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: Collection[str] = states.READY_STATES,  # noqa: N803 - Celery's name
+        **_: object,
+    ) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Yield each of these tasks once it is ready. Raises Celery's TimeoutError."""
+        waiting = {stored_id(one): one for one in task_ids}
+        deadline, rounds = time.monotonic() + (math.inf if timeout is None else timeout), 0
+        while True:
+            for result_id, content in self.read(results.READ_READY, list(waiting), states=tuple(READY_STATES)):
+                meta = self.meta_in(content)
+                if on_message is not None:
+                    on_message(meta)
+                yield waiting.pop(result_id), meta
+            if not waiting or (rounds := rounds + 1) == max_iterations:
+                return
+            if (left_s := deadline - time.monotonic()) <= 0:
+                raise self.TimeoutError(f"Operation timed out ({timeout})")
+            if on_interval is not None:
+                on_interval()
+            time.sleep(min(0.5 if interval is None else interval, left_s))
+
+    def read(self, query: str, ids: Sequence[str], **more: object) -> Iterator[tuple[str, str]]:
+        """Yield the stored ids that a query of `results` finds, with their whole contents. Not for applications."""
+        for start in range(0, len(ids), _IDS_AT_ONCE):
+            values = {"ids": tuple(ids[start : start + _IDS_AT_ONCE]), "part": results.TASK, **more}
+            for result_id, content in alone.fetch(query, values):
+                yield result_id, _whole(result_id, content.decode())
+
+    def meta_in(self, content: str) -> dict[str, Any]:
+        """Return Celery's description of a task's state from a whole content. Not for applications."""
+        meta: dict[str, Any] = self.decode_result(results.serialized_in(content))
+        return meta
+
+    def _forget(self, task_id: str) -> None:
+        result_id, collector = stored_id(task_id), collecting.current()
+        if collector is not None and result_id in collector.states:
+            collector.states[result_id] = msgspec.structs.replace(collector.states[result_id], expires_s=0)
+        alone.commit(None, [results.forget(result_id, results.TASK)])
+
+    def _save_group(self, group_id: str, result: Any) -> Any:
+        content = results.content_of(self.encode({"result": result.as_tuple()}))
+        alone.commit(None, results.write_group(stored_id(group_id), content, self._expires_s))
+        return result
+
+    def _restore_group(self, group_id: str) -> dict[str, Any] | None:
+        for _, content in self.read(results.READ, [stored_id(group_id)], part=results.GROUP):
+            return {"result": result_from_tuple(self.decode(results.serialized_in(content))["result"], self.app)}
+        return None
+
+    def _delete_group(self, group_id: str) -> None:
+        alone.commit(None, [results.forget(stored_id(group_id), results.GROUP)])
+
+    def apply_chord(self, header_result_args: Sequence[Any], body: Any, **options: Any) -> None:
+        """Write the chord's join, before any member is sent. With another transport, as in tests, Celery polls."""
+        if self.app in celery_apps():
+            group_id, members = header_result_args[:2]
+            self._open_chords[group_id] = chords.begin(self.app, group_id, members, body)
+        else:
+            super().apply_chord(header_result_args, body, **options)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Celery also calls this for a group at the end of a member's chain, which is no chord."""
+        if (write_size := self._open_chords.pop(group_id, None)) is not None:
+            write_size(chord_size)
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        """Let the chord of the running task wait for one more member."""
+        chords.add_member(self.app, group_id, result.id)
+
+    def on_chord_part_return(self, request: Any, state: str, result: object, **_: object) -> None:
+        """Collect the member's end. The callback needs its value also if the task ignores its result."""
+        if (collector := collecting.current()) is None or not (request.id and request.group):
+            return
+        member_id = stored_id(request.id)
+        if member_id not in collector.states:
+            row = self._row(request.id, self.encode_result(result, state), state, None, request)
+            collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
+        position = getattr(request, "group_index", None)
+        secondhand = collector.secondhand or request.id != collector.celery_id
+        collector.members.append(
+            Member(stored_id(request.group), member_id, state == states.SUCCESS, position, secondhand)
+        )
+
+
+def _note_end(task_id: str, *, failed: bool = False) -> None:
+    if (collector := collecting.current()) is not None:
+        collector.note_end(task_id, failed=failed)
+
+
+def _whole(result_id: str, content: str) -> str:
+    if not (parts := results.parts_in(content)):
+        return content
+    rows = alone.fetch(results.READ_PIECES, {"id": result_id, "parts": tuple(parts)})
+    if (whole := results.joined(content, [piece for (piece,) in rows])) is None:
+        raise BackendError(f"the large result of {result_id} is missing in receiver_results, as after a restore")
+    return whole
+
+
+def is_used_by(celery: Any) -> bool:
+    """Whether a Celery app has this backend. Unlike `celery.backend`, this makes no instance of another one."""
+    with suppress(ImproperlyConfigured, ImportError):
+        found, _ = backends.by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)
+        return isinstance(found, type) and issubclass(found, Backend)
+    return False

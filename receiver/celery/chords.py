@@ -1,0 +1,177 @@
+"""A chord as a join, and the task that is blocked until its members have ended.
+
+That task reads their values and sends the callback, or fails it, with Celery's own code. It is no part of the
+transaction that counts the last member, because errbacks and signals are the application's code, and the values can be
+large. Its key follows from the chord, and not from that member. Waiting tasks have its form, so that may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from celery import signature, states
+from celery.exceptions import BackendError, ChordError
+from celery.result import ResultSet
+from celery.utils.log import get_logger
+from kombu.exceptions import DecodeError, OperationalError
+
+from receiver.celery import alone, first_sent, steps, values, writing
+from receiver.celery.messages import ANNOUNCE, MESSAGE_BYTES, for_any_worker
+from receiver.celery.transactional import is_transactional
+from receiver.flows import chords, results
+from receiver.flows.decision import FAILED, SUCCEEDED
+from receiver.flows.results import stored_id
+from receiver.outbox.keys import key_for
+
+if TYPE_CHECKING:
+    from receiver.celery.backend import Backend
+    from receiver.celery.collecting import Collector
+    from receiver.celery.messages import Message
+
+JOINED: Final = "JOINED"
+"""The `state` in the `end` of a chord's task."""
+
+_PAGE: Final = 1000
+
+_log: Final = get_logger("celery.backends.base")  # where Celery's own backends report a chord's failure
+
+
+def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
+    """Write a chord's join and its blocked task, with the transaction that the callback would have.
+
+    Return the function that writes its size in the same way. Raises what `writing.write` raises.
+    """
+    chord, running = stored_id(group_id), steps.RUNNING.get()
+    callback_id = next(steps.ids_in(callback), group_id)
+    step_id = group_id if running and group_id in running.foretold else callback_id
+    headers = {"task": callback.name, "id": step_id, steps.NESTING: callback.options.get(steps.NESTING)}
+    joins = is_transactional(celery, callback.name, callback.options.get("transactional"))
+    key = (running.key_of(step_id, ANNOUNCE) if running else None) or key_for(ANNOUNCE)
+    end = {
+        "state": JOINED,
+        "chord": chord,
+        "key": key,
+        "callback": values.form_of(callback, values.serializer_of(celery, callback)),
+        # A generator must not be used up here. As with Redis, the groups among its members then lose their shape.
+        "shape": _shape_of(members) if isinstance(members, list | tuple) and not _is_lazy(members) else None,
+    }
+    about = {"headers": {"task": callback.name, "id": callback_id}, **first_sent.members_for(headers, step_id)}
+    task = for_any_worker(about, end, key)
+    row, parts = writing.rows_of(task)
+    if (collector := writing.collector_for(headers, joins=joins)) is not None:
+        collector.add(task, (row, parts), headers, chord=chord)
+        return partial(collector.set_size, chord)
+    writing.write_row(chords.blocked(row), [*parts, chords.begin(chord, row)], joins=joins)
+    return lambda size: writing.write_row(None, [chords.set_size(chord, size)], joins=joins)
+
+
+def _is_lazy(members: object) -> bool:
+    return hasattr(members, "fully_consumed")
+
+
+def _shape_of(members: Sequence[Any]) -> list[Any] | None:
+    """Return the members' ids, with a list for each group among them, or None if there is no such group."""
+
+    def nested(one: Any) -> Any:
+        return [nested(inner) for inner in one.results] if isinstance(one, ResultSet) else stored_id(one.id)
+
+    return [nested(one) for one in members] if any(isinstance(one, ResultSet) for one in members) else None
+
+
+def add_member(celery: Any, group_id: str, task_id: str) -> None:
+    """Announce a member before it is sent, in the same transaction. Raises what `writing.write` raises."""
+    chord = stored_id(group_id)
+    runs = alone.fetch(chords.RUN, {"join_id": chords.join_id_of(chord)})
+    added = chords.add_member(chord, stored_id(task_id), runs[0][0] if runs else 1)
+    writing.write_row(None, [added], joins=is_transactional(celery, ANNOUNCE))
+
+
+def finish(celery: Any, message: Message, collector: Collector, key: str) -> None:
+    """Run a chord's task, which has this key. Under another key than its own, it is the notice of a failure."""
+    end, backend = message["end"], celery.backend
+    callback = signature(values.decode(end["callback"], celery.conf), app=celery)
+    request = {"id": None, "task": ANNOUNCE, "chord": callback}
+    members = _members(end["chord"])
+    collector.has_ended = True
+    with (
+        steps.following(request, (), lineage=key, task_id=collector.task_id),
+        first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
+    ):
+        try:
+            if key == end["key"]:
+                collector.closed.append(end["chord"])
+                _send(backend, callback, [one for one, state in members if state == SUCCEEDED], end["shape"])
+            elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
+                raise _failure_of(backend, failed)
+        except ChordError as error:
+            _log.exception("Chord %r raised: %r", end["chord"], error)
+            collector.never_sent = frozenset(steps.ids_in(callback))
+            backend.chord_error_from_stack(callback, error)
+
+
+def _members(chord: str) -> list[tuple[str, str]]:
+    """Return the ids and states of the members, in the order of the header."""
+    rows: list[tuple[Any, ...]] = []
+    asked = {"join_id": chords.join_id_of(chord), "after": "", "most": _PAGE}
+    while page := alone.fetch(chords.MEMBERS, asked):
+        rows += page
+        if len(page) < _PAGE:
+            break
+        asked["after"] = page[-1][0]
+    rows.sort(key=lambda row: (row[1] is None, row[1] or 0))
+    return [(member, state) for member, _, state in rows]
+
+
+def _send(backend: Backend, callback: Any, members: list[str], shape: list[Any] | None) -> None:
+    """Raises ChordError, and OperationalError if the task must stop while MySQL is away."""
+    try:
+        metas = _successes(backend, members if shape is None else list(_flat(shape)))
+        arguments = _filled(members if shape is None else shape, metas)
+    except (BackendError, DecodeError) as error:
+        raise ChordError(f"Join error: {error!r}") from error
+    last = metas.get(members[-1], {}) if members else {}
+    # Other backends send the callback from the member that ends last, which so becomes its parent.
+    lineage = {"parent_id": last.get("task_id"), "root_id": callback.options.get("root_id") or last.get("root_id")}
+    try:
+        callback.apply_async((arguments,), **{name: one for name, one in lineage.items() if one})
+    except OperationalError:
+        raise
+    except Exception as error:
+        raise ChordError(f"Callback error: {error!r}") from error
+
+
+def _successes(backend: Backend, ids: list[str]) -> dict[str, Mapping[str, Any]]:
+    """Return what the callback needs of each member. Values that cannot fit into its message are not all read."""
+    metas: dict[str, Mapping[str, Any]] = {}
+    size = 0
+    for member, content in backend.read(results.READ_ALSO_EXPIRED, ids):
+        meta = backend.meta_in(content)
+        if meta["status"] == states.SUCCESS:
+            metas[member] = {name: meta.get(name) for name in ("result", "task_id", "root_id")}
+            size += len(backend.encode(meta["result"]))
+        if size > MESSAGE_BYTES:
+            raise BackendError(f"the members' values have more than the {MESSAGE_BYTES} bytes that a message can have")
+    if lacking := next((one for one in ids if one not in metas), None):
+        raise BackendError(f"the value of the member {lacking} is not in receiver_results")
+    return metas
+
+
+def _flat(shape: list[Any]) -> Iterator[str]:
+    for one in shape:
+        yield from _flat(one) if isinstance(one, list) else [one]
+
+
+def _filled(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
+    return [_filled(one, metas) if isinstance(one, list) else metas[one]["result"] for one in shape]
+
+
+def _failure_of(backend: Backend, failed: list[str]) -> ChordError:
+    """Return the error that Celery's own backends make of the first member that has failed."""
+    for _, content in backend.read(results.READ_ALSO_EXPIRED, failed[:1]):
+        meta = backend.meta_in(content)
+        error = ChordError(f"Dependency {meta['task_id']} raised {meta['result']!r}")
+        error.__cause__ = meta["result"] if isinstance(meta["result"], Exception) else None
+        return error
+    return ChordError(f"Dependency {failed[0]} has failed")

@@ -1,0 +1,73 @@
+"""The statements with which Celery's senders write a chord's join, and with which its task reads the members. No I/O.
+
+They run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the whole key,
+and locks no gap in which a receiver must write.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from receiver.flows.decision import CHORD
+
+if TYPE_CHECKING:
+    from receiver.outbox.insert import Write
+
+NEVER_S: Final = 100 * 365 * 24 * 3600
+"""So far ahead is a time that should never come."""
+
+_OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
+_BEGINS: Final = f"({_OTHER_TASK} OR receiver_joins.state = 'unknown')"
+# An application can send a frozen chord again, with the same ids, and that is a new run. The same key only means that
+# the statement is repeated. MySQL assigns from left to right, so the columns of the conditions are last.
+BEGIN: Final = (
+    "INSERT INTO receiver_joins (join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing,"
+    " state, changed_at) VALUES (%(join_id)s, %(key)s, %(queue_id)s, 0, 1, %(size)s, 0, 0, 0, 'waiting',"
+    " UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
+    f" run = IF({_OTHER_TASK}, receiver_joins.run + 1, receiver_joins.run),"
+    f" succeeded = IF({_OTHER_TASK}, 0, receiver_joins.succeeded),"
+    f" failed = IF({_OTHER_TASK}, 0, receiver_joins.failed),"
+    f" size = IF({_BEGINS}, new.size, receiver_joins.size),"
+    f" changed_at = IF({_BEGINS}, new.changed_at, receiver_joins.changed_at),"
+    f" state = IF({_BEGINS}, new.state, receiver_joins.state),"
+    " queue_id = new.queue_id, operation_key = new.operation_key"
+)
+_SET_SIZE: Final = "UPDATE receiver_joins SET size = %(size)s WHERE join_id = %(join_id)s"
+_ADD: Final = (
+    "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
+    " VALUES (%(join_id)s, %(member_id)s, %(run)s, 1, NULL, 'PENDING')"
+    " AS new ON DUPLICATE KEY UPDATE member_id = new.member_id"
+)
+RUN: Final = "SELECT run FROM receiver_joins WHERE join_id = %(join_id)s"
+MEMBERS: Final = (
+    "SELECT m.member_id, m.position, m.state FROM receiver_joins AS j"
+    " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
+    " WHERE j.join_id = %(join_id)s AND m.member_id > %(after)s ORDER BY m.member_id LIMIT %(most)s"
+)
+
+
+def join_id_of(chord: str) -> str:
+    """Return the id of the join for the `stored_id` of a chord's group."""
+    return CHORD + chord
+
+
+def blocked(row: dict[str, Any]) -> dict[str, Any]:
+    """Return the values of `by_payload` for a chord's task. Its members report themselves, so no check is ever due."""
+    return row | {"state": "blocked", "reason": row.get("reason"), "head_start_s": -NEVER_S}
+
+
+def begin(chord: str, row: dict[str, Any]) -> Write:
+    """Return the statement that goes with the INSERT of a chord's blocked row."""
+    key, queue_id = str(row["operation_key"]), row["queue_id"]
+    return BEGIN, {"join_id": join_id_of(chord), "key": key, "queue_id": queue_id, "size": None}
+
+
+def set_size(chord: str, size: int) -> Write:
+    """Return the statement for the number of members. Celery knows it before it sends the last, which so decides."""
+    return _SET_SIZE, {"join_id": join_id_of(chord), "size": size}
+
+
+def add_member(chord: str, member_id: str, run: int) -> Write:
+    """Return the statement for `add_to_chord`. It leaves the join's row alone, which results would have to wait for."""
+    return _ADD, {"join_id": join_id_of(chord), "member_id": member_id, "run": run}

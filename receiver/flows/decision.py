@@ -1,0 +1,115 @@
+"""The counts of a join, and when it releases its task. No I/O.
+
+| the members                                 | `after`  | `after_any_end` | a chord                           |
+| ------------------------------------------- | -------- | --------------- | --------------------------------- |
+| have all succeeded                          | released | released        | released                          |
+| have all ended, and one has not succeeded   | held     | released        | failed, which Celery is told once |
+| one has not succeeded, and others still run | held     | waiting         | held                              |
+| one is missing                              | held     | held            |                                   |
+
+A join that is held or has failed still counts, so a person's repair releases it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from receiver.outbox.keys import derived_key
+
+AFTER: Final = "after "
+CHORD: Final = "chord "
+"""The two beginnings of a join's id."""
+
+PENDING: Final = "PENDING"
+MISSING: Final = "MISSING"
+SUCCEEDED: Final = "SUCCEEDED"
+FAILED: Final = "FAILED"
+"""States of a member. Each one but the first two is an end. The others are those of `TaskResult`."""
+
+
+class State(StrEnum):
+    """The column `state` of a join."""
+
+    UNKNOWN = "unknown"
+    """Members of a chord have ended, but the chord itself was not written."""
+    WAITING = "waiting"
+    HELD = "held"
+    FAILED = "failed"
+    RELEASED = "released"
+    CLOSED = "closed"
+    """Nobody needs the members any more."""
+
+
+OPEN: Final = (State.UNKNOWN, State.WAITING, State.HELD, State.FAILED)
+
+
+class Join(NamedTuple):
+    """A row of `receiver_joins`. `key` and `queue_id` name its row in the outbox."""
+
+    id: str
+    key: str | None
+    queue_id: str
+    any_end: bool
+    run: int
+    size: int | None
+    succeeded: int
+    failed: int
+    missing: int
+    state: str
+
+    @property
+    def is_chord(self) -> bool:
+        """Whether Celery has made this join."""
+        return self.id.startswith(CHORD)
+
+    @property
+    def has_all_ends(self) -> bool:
+        """Whether all members have ended, apart from those that `add_to_chord` has added."""
+        return self.size is not None and self.succeeded + self.failed >= self.size
+
+
+def id_of_after(key: str, queue_id: str) -> str:
+    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
+    return f"{AFTER}{key} {queue_id}".rstrip()
+
+
+def failure_key(key: str) -> str:
+    """Return the key of the task that tells Celery of a chord's failure, for the key of the chord's blocked row."""
+    return derived_key(f"failure of {key}")
+
+
+def is_news(old: str | None, new: str) -> bool:
+    """Whether a member takes a new state. A success is final, so a member that reports twice counts once."""
+    return old not in {SUCCEEDED, new}
+
+
+def counted(join: Join, old: str | None, new: str) -> Join:
+    """Return the join after one member has changed its state. `old` is None for one that was not known."""
+    return join._replace(
+        succeeded=join.succeeded + (new == SUCCEEDED),
+        failed=join.failed + _has_failed(new) - _has_failed(old),
+        missing=join.missing + (new == MISSING) - (old == MISSING),
+    )
+
+
+def _has_failed(state: str | None) -> bool:
+    return state not in {None, PENDING, MISSING, SUCCEEDED}
+
+
+def next_state(join: Join, added: Collection[str] = ()) -> State:
+    """Return the state that a join's counts lead to. `added` has the states of the members from `add_to_chord`.
+
+    Successes are compared with the size, and failures are not required to be absent. For a chain that fails before it
+    reaches a chord, Celery can report a further member that never runs.
+    """
+    if join.state not in OPEN or join.key is None:
+        return State(join.state)
+    all_ended = join.has_all_ends and PENDING not in added
+    if all_ended and (join.any_end or (join.succeeded >= (join.size or 0) and FAILED not in added)):
+        return State.RELEASED
+    if join.is_chord and (all_ended or join.state == State.FAILED):
+        return State.FAILED
+    is_held = join.missing or (not join.any_end and (join.failed or FAILED in added))
+    return State.HELD if is_held else State.WAITING

@@ -1,0 +1,144 @@
+"""The rows of Celery's result backend: their ids, their contents, and the statements for them. No I/O, and no Celery.
+
+An id has a row for its task's state, or for its group. A content that is too large for a task's result is written in
+*pieces* before the report, and the state only refers to them. So the pieces mean nothing until the end commits.
+
+All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these forms,
+so they may only grow.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import hashlib
+import re
+from base64 import b64decode, b64encode
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from receiver.flows.end import State
+    from receiver.outbox.insert import Write
+
+TASK: Final = ""
+GROUP: Final = "group"
+"""Values of the column `part`."""
+PIECE_BYTES: Final = 256 * 1024
+UNUSED_PIECES_S: Final = 30 * 24 * 3600
+"""So long do pieces wait for the end that refers to them. A worker may have died before its report."""
+
+_BASE64: Final = "base64 "
+_PIECES: Final = re.compile(r"pieces ([0-9a-f]{32}) (\d{1,4})")
+
+_EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
+_INSERT: Final = (
+    "INSERT INTO receiver_results (result_id, part, state, content, task_id, ended_at, expires_at, due_at)"
+    f" VALUES (%(id)s, %(part)s, %(state)s, %(content)s, {{}}, {_EXPIRY}, {_EXPIRY}) AS new ON DUPLICATE KEY UPDATE "
+)
+
+
+def _replace_if(condition: str, *columns: str) -> str:
+    """MySQL assigns from left to right, so the columns that the condition reads must come last."""
+    return ", ".join(f"{name} = IF({condition}, new.{name}, receiver_results.{name})" for name in columns)
+
+
+_OLD_SUCCESS: Final = "receiver_results.state = 'SUCCESS'"
+_NOT_OLDER: Final = "COALESCE(receiver_results.ended_at <= new.ended_at, TRUE)"
+_FIRST_SUCCESS: Final = f"new.state = 'SUCCESS' AND NOT {_OLD_SUCCESS}"
+_END: Final = _INSERT.format("%(task_id)s, %(ended_at)s")
+_OF_END: Final = ("content", "task_id", "expires_at", "due_at", "ended_at", "state")
+
+WRITE_END: Final = _END + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OF_END)
+"""The results of different tasks arrive in any order, so an earlier end of the same id replaces no later one."""
+WRITE_SECONDHAND_END: Final = _END + _replace_if(f"{_NOT_OLDER} AND NOT {_OLD_SUCCESS} OR {_FIRST_SUCCESS}", *_OF_END)
+
+# As with Redis, a success is not replaced. Nor is the end of the very task that writes: its worker was given up.
+_WRITE_STATE: Final = _INSERT.format("NULL, NULL") + _replace_if(
+    f"NOT ({_OLD_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT receiver_results.task_id <=> %(by)s",
+    *("content", "expires_at", "state", "due_at"),
+)
+_OVERWRITE: Final = _INSERT.format("NULL, NULL") + _replace_if("TRUE", "content", "expires_at", "due_at")
+_FORGET: Final = (
+    "UPDATE receiver_results SET expires_at = UTC_TIMESTAMP(6), due_at = UTC_TIMESTAMP(6)"
+    " WHERE result_id = %(id)s AND part = %(part)s"
+)
+
+_READ: Final = "SELECT result_id, CAST(content AS BINARY) FROM receiver_results FORCE INDEX (PRIMARY)"
+READ: Final = f"{_READ} WHERE result_id IN %(ids)s AND part = %(part)s AND expires_at > UTC_TIMESTAMP(6)"
+READ_READY: Final = f"{READ} AND state IN %(states)s"
+READ_ALSO_EXPIRED: Final = f"{_READ} WHERE result_id IN %(ids)s AND part = %(part)s"
+READ_PIECES: Final = (
+    "SELECT CAST(content AS BINARY) FROM receiver_results FORCE INDEX (PRIMARY)"
+    " WHERE result_id = %(id)s AND part IN %(parts)s ORDER BY part"
+)
+
+
+def stored_id(text: object) -> str:
+    """Return an id or a state of Celery as it is stored. An application can choose any text."""
+    text = str(text)
+    if re.fullmatch(r"[!-~]{1,128}", text):
+        return text
+    return f"sha256 {hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()}"
+
+
+def content_of(serialized: str | bytes) -> str:
+    """Return what a serializer has made as the text of a row. JSON stays readable."""
+    if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
+        return serialized
+    return _BASE64 + b64encode(serialized.encode() if isinstance(serialized, str) else serialized).decode()
+
+
+def serialized_in(content: str) -> str | bytes:
+    """Undo `content_of`."""
+    return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
+
+
+def in_pieces(result_id: str, content: str) -> tuple[str, list[Write]]:
+    """Return a short content that refers to pieces, and the statements that write these."""
+    starts = range(0, len(content), PIECE_BYTES)
+    reference = f"pieces {_digest(content)} {len(starts)}"
+    common = {"id": result_id, "state": "", "expires_s": UNUSED_PIECES_S}
+    return reference, [
+        (_OVERWRITE, common | {"part": part, "content": content[start : start + PIECE_BYTES]})
+        for part, start in zip(parts_in(reference), starts, strict=True)
+    ]
+
+
+def parts_in(content: str) -> list[str]:
+    """Return the values of `part` that a content refers to, in their order. Most contents refer to none."""
+    found = _PIECES.fullmatch(content)
+    return [f"{found[1]} {number:04}" for number in range(int(found[2]))] if found else []
+
+
+def joined(reference: str, pieces: Sequence[bytes]) -> str | None:
+    """Return the content that a reference stands for, or None if pieces are missing or damaged."""
+    content = b"".join(pieces).decode(errors="replace")
+    return content if _digest(content) in reference else None
+
+
+def _digest(content: str) -> str:
+    return hashlib.sha256(content.encode()).hexdigest()[:32]
+
+
+def write_state(state: State, by_task: str | None) -> list[Write]:
+    """Return the statements for a state that is no end. `by_task` is Orbit's id of the running task."""
+    content, pieces = _fitting(state.id, state.content)
+    values = {"id": state.id, "part": TASK, "state": state.state, "content": content, "expires_s": state.expires_s}
+    return [*pieces, (_WRITE_STATE, values | {"by": by_task or ""})]
+
+
+def write_group(result_id: str, content: str, expires_s: int) -> list[Write]:
+    """Return the statements that save a group."""
+    content, pieces = _fitting(result_id, content)
+    values = {"id": result_id, "part": GROUP, "state": "", "content": content, "expires_s": expires_s}
+    return [*pieces, (_OVERWRITE, values)]
+
+
+def _fitting(result_id: str, content: str) -> tuple[str, list[Write]]:
+    return in_pieces(result_id, content) if len(content) > PIECE_BYTES else (content, [])
+
+
+def forget(result_id: str, part: str) -> Write:
+    """Return the statement that lets a row expire now. A worker deletes it, unless a chord still needs its value."""
+    return _FORGET, {"id": result_id, "part": part}

@@ -1,0 +1,96 @@
+"""The option `after`: a task that is written as `blocked`, with the keys of the tasks that it waits for. No I/O.
+
+An application executes one statement for a task, and one statement writes one table. So the keys follow the request in
+its column, beyond `request_bytes`, until a receiver moves them into a join; see `receiver.flows.checks`. Stored rows
+have this form, so it may only grow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.values import parse_key
+from orbit.sdk.errors import InvalidRequest
+from orbit.sdk.usercode.standins import plain
+from receiver.handler.origin import REPLAYED_TASK
+
+BLOCKED: Final = "blocked"
+"""The state of a row that waits for other tasks. No relay of any release submits it."""
+KEYS_MOST: Final = 10_000
+OPTIONS: Final = ("after", "after_any_end")
+
+_NAMED: Final = 5
+_Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
+
+
+class After(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a task waits for."""
+
+    keys: tuple[_Key, ...]
+    any_end: bool = False
+
+
+decode: Final = msgspec.json.Decoder(After).decode
+"""Reads what follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
+
+
+def after_of(key: str, given: object, any_end: object) -> After | None:
+    """Read the two options of the task with this key, or return None if it need not wait. Raises InvalidRequest."""
+    if any_end not in (True, False):
+        raise InvalidRequest("after_any_end: must be True or False")
+    if given is None:
+        return None
+    if isinstance(plain(given), str | bytes) or not isinstance(given, Iterable):
+        raise InvalidRequest(f"after: must be a list of keys, as in after=[key], not a {type(given).__name__}")
+    try:
+        keys = dict.fromkeys(parse_key(plain(one), f"after[{number}]") for number, one in enumerate(given))
+    except InvalidValue as error:
+        raise InvalidRequest(f"{error}: the key that submit() returns, or the `key` of a statement") from None
+    if len(keys) > KEYS_MOST:
+        raise InvalidRequest(f"after: has {len(keys)} keys, but at most {KEYS_MOST} are allowed; join them in stages")
+    if key in keys:
+        raise InvalidRequest(f"after: the task {key} cannot wait for itself")
+    return After(tuple(keys), bool(any_end)) if keys else None
+
+
+def blocked(row: dict[str, Any], after: After) -> dict[str, Any]:
+    """Return the values of `row_of` for a task that waits."""
+    return row | {
+        "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
+        "state": BLOCKED,
+        "reason": None,
+    }
+
+
+def keys_to_find(row: Mapping[str, Any]) -> Sequence[str]:
+    """Return the keys that the outbox must have before a row is written.
+
+    A replay needs none. A restore may have removed their rows, and that must not keep a result from being stored.
+    """
+    after = row["request_hex"][2 * row["request_bytes"] :]
+    return decode(bytes.fromhex(after)).keys if after and REPLAYED_TASK.get() is None else ()
+
+
+def query_for(keys: Sequence[str], queue_id: str) -> str:
+    """Return the query for those keys that have a task. It has no parameters, whose style depends on the driver."""
+    listed = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
+    in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
+    return (
+        "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
+        f" WHERE operation_key IN ({listed}){in_queue}"
+    )
+
+
+def require_found(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+    """Raise InvalidRequest unless the query has found all keys. So tasks cannot wait for each other in a circle."""
+    found = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
+    if unknown := [key for key in keys if key not in found]:
+        more = f" and {len(unknown) - _NAMED} more" if len(unknown) > _NAMED else ""
+        raise InvalidRequest(
+            f"after: the outbox has no task with the key {', '.join(unknown[:_NAMED])}{more}; submit it first, to the"
+            " same queue"
+        )
