@@ -61,6 +61,9 @@ _FEATURES: Final = {
     "receiver_revocations": "revoking tasks",
     "receiver_bodies": "large messages of Celery",
     "receiver_control": "Celery's remote control",
+    "receiver_results": "Celery's result backend",
+    "receiver_joins": "chords and `after`",
+    "receiver_members": "chords and `after`",
 }
 """The tables that only one feature needs."""
 _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")

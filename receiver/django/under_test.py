@@ -9,7 +9,16 @@ from django.db import connections
 
 from receiver.django.installed import alias, is_test_database
 
-_OF_TASKS: Final = frozenset({"receiver_outbox", "receiver_bodies", "receiver_revocations"})
+_OF_TASKS: Final = frozenset(
+    {
+        "receiver_outbox",
+        "receiver_bodies",
+        "receiver_revocations",
+        "receiver_results",
+        "receiver_joins",
+        "receiver_members",
+    }
+)
 
 
 def create_test_tables(using: str, **_: object) -> None:

@@ -38,8 +38,9 @@ _SIZES_OF: Final = (
 )
 _OF_EVENTS: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine")
 _OF_TASKS: Final = ("receiver_outbox", "receiver_revocations", "receiver_bodies", "receiver_control")
+_OF_FLOWS: Final = ("receiver_results", "receiver_joins", "receiver_members")
 SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS}")
-_ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS}")
+_ALL_SIZES: Final = Statement(f"{_SIZES_OF} {_OF_EVENTS + _OF_TASKS + _OF_FLOWS}")
 
 
 class TooLarge(Exception):

@@ -40,7 +40,7 @@ def _index(version: int) -> Step:
     return Step(version, f"add the index test_{version}", Statement(statement), {})
 
 
-MORE = (*STEPS, _index(9), _index(10))
+MORE = (*STEPS, _index(STEPS[-1].version + 1), _index(STEPS[-1].version + 2))
 """More steps than the receiver has yet."""
 
 
