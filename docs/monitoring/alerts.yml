@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: "Tasks in the outbox wait for a person: {{ $value }}."
           runbook_url: "docs/operations.md#receiveroutboxrefused"
+      - alert: ReceiverFlowHeld
+        expr: max(receiver_flows{state=~"held|lost"}) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Tasks that wait for others cannot go on without a person: {{ $value }}."
+          runbook_url: "docs/operations.md#receiverflowheld"
       - alert: ReceiverQuarantineOpen
         expr: max(receiver_quarantined_events) > 0
         for: 30m

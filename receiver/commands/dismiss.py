@@ -10,6 +10,7 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.lines import printable
 from receiver.commands.run import say, with_settings
+from receiver.flows.repairs import dismiss_lost
 from receiver.observe import mistakes
 from receiver.outbox.rows import Outbox
 from receiver.restore.gone import Gone
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Dismiss the lost results, the mistakes and the tasks that a replay has changed, and name them."""
+    """Dismiss the lost results and chords, the mistakes and the tasks that a replay has changed, and name them."""
     configure_logging("WARNING")
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
@@ -30,10 +31,13 @@ async def dismiss(settings: ConsumeSettings) -> None:
         gone = await Gone(client, lane, settings.scope, settings.subscription_id).dismiss()
         found = await mistakes.dismiss(lane, settings)
         changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
+        chords = await dismiss_lost(lane, settings.credentials.queue_id)
     if gone:
         say(f"at least {len(gone)} lost results")
     for one in found:
         say(printable(one.mistake.title))
     if changed:
         say(printable(f"tasks that had other arguments in a replay: {' '.join(changed)}"))
-    write_lines(f"dismissed={len(found) + bool(gone) + bool(changed)}")
+    if chords:
+        say(printable(f"chords whose callbacks are lost: {' '.join(chords)}"))
+    write_lines(f"dismissed={len(found) + bool(gone) + bool(changed) + bool(chords)}")

@@ -22,9 +22,11 @@ from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
 from receiver.commands.errors import sentence
 from receiver.commands.run import FAILURE, say, with_settings
+from receiver.flows.reading import Flows
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import read_backlog
+from receiver.observe.flows import failed_chords, fields_of
 from receiver.observe.mistakes import recorded
 from receiver.observe.problems import NO_QUARANTINE, STORING_S, problems
 from receiver.observe.reviews import is_queue_paused, read_causes, reviews_in, unstarted_in
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
 
     from orbit.page.problem import Problem
     from orbit.runtime.monitor import Address
+    from receiver.flows.reading import Overview
     from receiver.settings import ConsumeSettings
 
 ANSWER_S: Final = 5.0
@@ -57,6 +60,7 @@ _LAST_FIELDS: Final = (
     "outbox_lost_unknown",
 )
 """These are printed after the fields that earlier releases had, so that scripts find those in their places."""
+_FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
 _NO_TABLE: Final = (
     "in a new database, run `receiver init`. If a backup is being restored, wait until that is over, and run"
     " `receiver replay --missing`"
@@ -71,8 +75,10 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     configure_logging("WARNING")
     found = await collect(settings, http)
     wrong = found["problems"]
-    repeat = None
+    repeat, notes = None, []
     if not as_json:
+        notes = found.pop("notes", [])
+        found.pop("flows", None)
         repeat = found.pop("tasks_not_started_command", None)
         found.pop("outbox_changed_keys", None)
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
@@ -83,6 +89,8 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     if not as_json:
         for problem in wrong:
             say(f"problem: {printable(problem)}")
+        for note in notes:
+            say(printable(note))
         if number := found.get("tasks_needing_review"):
             least = "at least " if found.get("tasks_needing_review_capped") else ""
             say(f"tasks that need review: {least}{number}; see: orbit task list")
@@ -116,6 +124,7 @@ async def collect(settings: ConsumeSettings, http: Address | None) -> dict[str, 
     found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
     if paused:  # no problem, because a person has wanted it
         found["queue_paused"] = True
+    found |= {name: found.pop(name) for name in _FLOW_FIELDS if name in found}
     if found.get("quarantined", 0) is None:
         wrong.append(NO_QUARANTINE)
     texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]
@@ -185,7 +194,18 @@ async def survey(settings: ConsumeSettings, http: Address | None) -> tuple[dict[
             found["outbox_changed_keys"] = outbox.changed.keys
         if not isinstance(lost, str):
             found |= _lost_fields(lost)
+    if (flows := signs.get("flows")) is not None:
+        found |= _flow_fields(flows)
     return found, wrong, silent
+
+
+def _flow_fields(flows: Overview) -> dict[str, Any]:
+    """Return how many flows just wait, and those that cannot go on. A chord that has failed is only noted."""
+    fields = {
+        "flows": [fields_of(one) for one in (*flows.held, *flows.lost, *flows.failed)],
+        "notes": [as_typed(one) for one in failed_chords(flows)],
+    }
+    return {"flows_waiting": flows.waiting} | {name: value for name, value in fields.items() if value}
 
 
 def _lost_fields(lost: LatestLost) -> dict[str, Any]:
@@ -259,6 +279,7 @@ async def _database(lane: Lane, client: OrbitClient, settings: ConsumeSettings) 
         "mistakes": await recorded(lane, settings),
         "paused": bool(await is_paused(lane, settings.scope)),
         "outbox": await Outbox(lane, settings.credentials.queue_id, budget_s=ANSWER_S).summary(),
+        "flows": await Flows(lane, settings.credentials.queue_id, budget_s=ANSWER_S).overview(),
     }
     found["quarantined"] = None
     if not await lane.read(check_quarantine, budget_s=ANSWER_S):

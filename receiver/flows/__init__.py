@@ -10,4 +10,6 @@ joins       the transaction that counts members
 checks      makes the join of a new row with `after`, and finds the members that have ended unseen
 chords      no I/O: the statements with which Celery's senders write a join
 results     no I/O: the rows of the result backend
+reading     for people: each task that waits, with its progress and what holds it
+repairs     a person's decisions: start a task now, give it up, or dismiss a lost chord
 """

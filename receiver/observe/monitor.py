@@ -16,6 +16,7 @@ from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import Recent
+from receiver.flows.reading import Flows, Overview
 from receiver.inbox.outcome import Outcome
 from receiver.outbox.rows import Outbox, Summary
 
@@ -153,8 +154,8 @@ class Monitor:
         if self.health.in_doubt:
             await self._database.get()
         waiting = await self.quarantined()
-        summary = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
-        return chain(self._collect(waiting), self._of_outbox(summary))
+        unsent = None if waiting is None else await self._unsent.get()  # a silent database is not asked twice
+        return chain(self._collect(waiting), self._of_outbox(unsent))
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait for a person, or None if the database does not tell."""
@@ -182,17 +183,21 @@ class Monitor:
         except DatabaseError:
             return None
 
-    async def _summarise(self) -> Summary | None:
+    async def _summarise(self) -> tuple[Summary, Overview] | None:
+        queue_id = self._store.scope["queue_id"]
         try:
-            return await Outbox(self.lanes, self._store.scope["queue_id"], budget_s=ANSWER_S).summary() or Summary()
+            summary = await Outbox(self.lanes, queue_id, budget_s=ANSWER_S).summary()
+            flows = await Flows(self.lanes, queue_id, budget_s=ANSWER_S).overview(described=0)
         except DatabaseError:
             return None
+        return summary or Summary(), flows or Overview()
 
-    def _of_outbox(self, summary: Summary | None) -> Iterator[Metric]:
+    def _of_outbox(self, unsent: tuple[Summary, Overview] | None) -> Iterator[Metric]:
         yield metrics.counter(
             "receiver_outbox_submitted_total", "Tasks of the outbox that Orbit has accepted.", self.relay.submitted
         )
-        if summary is not None:
+        if unsent is not None:
+            summary, flows = unsent
             yield metrics.gauge(
                 "receiver_outbox_tasks",
                 "Tasks in the outbox that are not submitted, of all instances.",
@@ -200,12 +205,25 @@ class Monitor:
                 "state",
             )
             yield metrics.gauge(
-                "receiver_outbox_oldest_waiting_seconds", "The age of the oldest waiting task.", summary.behind_s
+                "receiver_outbox_oldest_waiting_seconds",
+                "The age of the oldest waiting task.",
+                max(summary.behind_s, flows.unchecked_s),
             )
             yield metrics.gauge(
                 "receiver_outbox_changed_tasks",
                 "Tasks that had other arguments in a replay, until they are dismissed.",
                 len(summary.changed.keys),
+            )
+            yield metrics.gauge(
+                "receiver_flows",
+                "Chords and tasks with `after` that are not over, of all instances.",
+                {
+                    "waiting": flows.waiting,
+                    "held": len(flows.held),
+                    "failed": len(flows.failed),
+                    "lost": len(flows.lost),
+                },
+                "state",
             )
 
     def _collect(self, waiting: int | None) -> Iterator[Metric]:

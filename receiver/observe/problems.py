@@ -12,6 +12,7 @@ from orbit.terminal.shell import option
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import AGAIN, DISCARDED
+from receiver.observe.flows import flow_problems
 from receiver.observe.tally import FAILURES
 from receiver.outbox.rows import MOST as COUNTED
 from receiver.quarantine.rows import MOST
@@ -19,6 +20,7 @@ from receiver.quarantine.rows import MOST
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+    from receiver.flows.reading import Overview
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import Recorded
     from receiver.outbox.rows import Listed, Summary
@@ -83,6 +85,7 @@ def problems(
     paused: bool = False,
     outbox: Summary | None = None,
     lost_tasks: Listed | None = None,
+    flows: Overview | None = None,
 ) -> list[Problem]:
     """Return the problems, the worst first. One cause is one problem.
 
@@ -147,6 +150,9 @@ def problems(
         )
     if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
         found.append(_lost(lost_tasks))
+    if flows is not None and not paused:
+        # A replay may still bring back a chord.
+        found += flow_problems(flows._replace(lost=()) if missing else flows, late_s=UNSENT_S)
     if isinstance(backlog, str):
         if checks.get("orbit") is None:
             found.append(

@@ -11,6 +11,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.runtime.recent import Recent
 from orbit.sdk import OrbitError
+from receiver.flows.reading import Flows, Overview
 from receiver.inbox.queries import Queries, TooLarge
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.mistakes import Recorded, recorded
@@ -66,6 +67,7 @@ class Stored(NamedTuple):
     mistakes: list[Recorded]
     paused: bool
     unsent: Summary | None
+    flows: Overview | None
 
 
 class Day(NamedTuple):
@@ -88,6 +90,7 @@ class Facts:
         self.queries = Queries(self._lanes, **settings.scope, budget_s=ANSWER_S)
         self.quarantine = Quarantine(self._lanes, **settings.scope)
         self.outbox = Outbox(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
+        self.flows = Flows(self._lanes, settings.credentials.queue_id, budget_s=ANSWER_S)
         self._counted: dict[datetime, int] = {}
         self._partial: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
@@ -123,14 +126,15 @@ class Facts:
         mistakes = await recorded(self._lanes, self.settings)
         paused = bool(await is_paused(self._lanes, self.settings.scope))
         unsent = await self.outbox.summary()
+        flows = await self.flows.overview()
         try:
             if tables.searchable:
                 events = await self.queries.older(tables.now + PERIOD, "", EVENTS)
                 oldest, _ = await self.queries.times()
-                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent)
+                return Stored(tables, events, oldest, None, refused, mistakes, paused, unsent, flows)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return Stored(tables, None, None, None, refused, mistakes, paused, unsent)
+        return Stored(tables, None, None, None, refused, mistakes, paused, unsent, flows)
 
     async def _day(self, now: datetime) -> Day:
         """Count the events of the last day. A period is counted now and then, and a last time when it is over."""

@@ -28,6 +28,7 @@ from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.queries import TooLarge
 from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by
+from receiver.observe.flows import failed_chords
 from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
 
@@ -126,6 +127,7 @@ class Pages:
             mistakes=() if known is None else known.mistakes,
             paused=known is not None and known.paused,
             outbox=None if known is None else known.unsent,
+            flows=None if known is None else known.flows,
         )
         return self._content(
             "overview.html",
@@ -138,6 +140,7 @@ class Pages:
             backlog=None if isinstance(backlog, str) else backlog,
             stored=known,
             reviews=reviews,
+            failed_chords=[] if known is None or known.flows is None else failed_chords(known.flows),
             waiting=waiting,
             counted=COUNTED,
             charts=[

@@ -149,6 +149,12 @@ FAILURES: Final = (
         "Tasks in the outbox wait for a person: 3.",
     ),
     Failure(
+        "ReceiverFlowHeld",
+        {'receiver_flows{state="held"}': "0x30 2x60"},
+        46,
+        "Tasks that wait for others cannot go on without a person: 2.",
+    ),
+    Failure(
         "ReceiverQuarantineOpen",
         {"receiver_quarantined_events": "0x30 3x60"},
         61,

@@ -1,0 +1,151 @@
+"""What people are told about tasks that wait for others, and what they can do about them. No I/O."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.page.problem import Problem
+from orbit.page.words import span
+from receiver.flows.decision import FAILED, MISSING
+from receiver.outbox.rows import MOST, NAMED
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from receiver.flows.reading import Flow, Member, Overview
+
+_FATES: Final = {
+    FAILED: "has failed",
+    "CANCELLED": "was cancelled",
+    "NEEDS_REVIEW": "needs a review",
+    "REFUSED": "was refused",
+    "DISCARDED": "was discarded",
+    MISSING: "is not in the outbox",
+}
+
+
+def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
+    """Yield a problem for each flow that needs a person. A check that is overdue by `late_s` is one too."""
+    if not flows.has_tables:
+        yield Problem(
+            source="flows",
+            title="Tasks with `after` cannot start",
+            advice="The tables receiver_joins and receiver_members are missing, or the account may not use them."
+            " Nothing is lost. Run:",
+            command="receiver migrate",
+            section="ReceiverOutboxWaits",
+            urgent=True,
+        )
+    elif flows.unchecked_s > late_s:
+        yield Problem(
+            source="flows",
+            title=f"No worker has looked at a task with `after` for {span(flows.unchecked_s)}",
+            advice="Only `receiver work` of 0.7.0 or newer does so. Start it for the task's queue if none runs, and"
+            " otherwise read its log. Nothing is lost. To see the tasks:",
+            command="receiver outbox list",
+            section="ReceiverOutboxWaits",
+            urgent=True,
+        )
+    yield from map(_held, flows.held[:NAMED])
+    if more := _more(flows.held):
+        yield Problem(
+            source="flows",
+            title=f"Further tasks are held: {more}",
+            advice="To see them:",
+            command="receiver outbox list",
+            section="ReceiverFlowHeld",
+            urgent=True,
+        )
+    if flows.lost:
+        yield _lost(flows.lost)
+
+
+def _held(flow: Flow) -> Problem:
+    key = _arguments(flow.join.key or "")
+    repair, command = _repair_of(flow.held_by[0]) if flow.held_by else ("To see what it waits for:", None)
+    return Problem(
+        source="flows",
+        title=f"The task {flow.join.key} ({flow.name}) is held, because {held_by(flow)}",
+        advice=f"It starts when the tasks that it waits for have {'ended' if flow.join.any_end else 'succeeded'}."
+        f" `receiver outbox retry {key}` starts it without them, and `receiver outbox discard {key}` gives it up."
+        f" {repair}",
+        command=command or f"receiver outbox retry {key}",
+        section="ReceiverFlowHeld",
+        urgent=True,
+    )
+
+
+def _repair_of(member: Member) -> tuple[str, str | None]:
+    """Return the advice for a member and its command, or None if no command can bring the member back."""
+    if member.state == "REFUSED":
+        command = f"receiver outbox retry {_arguments(member.id)}"
+        return f"`receiver outbox list` says why {member.id} was refused. To send it again:", command
+    if member.task_id is None or member.state in {"DISCARDED", MISSING}:
+        return f"Submit a task with the key {member.id} again, or run:", None
+    command = f"orbit task retry {member.task_id}"
+    if member.state == "NEEDS_REVIEW":
+        resolve = f"orbit task resolve {member.task_id} --outcome succeeded --evidence TEXT"
+        return f"If {member.id} has done its work, run `{resolve}`. To repeat it, unless that is under way:", command
+    return f"To repeat {member.id}, unless that is under way:", command
+
+
+def _lost(chords: Sequence[Flow]) -> Problem:
+    named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:NAMED]]
+    more = f", and {_more(chords)} more" if _more(chords) else ""
+    return Problem(
+        source="flows",
+        title="A chord's callback is lost" if len(chords) == 1 else f"The callbacks of {len(chords):,} chords are lost",
+        advice=f"Members of these groups have ended, but the database does not have their chords: {', '.join(named)}"
+        f"{more}. A restore has lost them, or they were sent with another result backend. `orbit task show ID` shows a"
+        " member. If a callback is still needed, send it yourself. Then run:",
+        command="receiver dismiss",
+        section="ReceiverFlowHeld",
+        urgent=True,
+    )
+
+
+def failed_chords(flows: Overview) -> list[str]:
+    """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
+    notes = [
+        f"The chord {one.chord} has failed, because {held_by(one)}. Its callback {one.name} ({one.callback_id}) runs"
+        " when all members have succeeded. To repair it, run:"
+        f" orbit task retry {_arguments(*(member.id for member in one.held_by))}"
+        for one in flows.failed[:NAMED]
+    ]
+    if more := _more(flows.failed):
+        notes.append(f"Further chords have failed: {more}. To see them, run: receiver outbox list")
+    return notes
+
+
+def held_by(flow: Flow) -> str:
+    """Name the first members that hold a flow, each with its fate."""
+    join = flow.join
+    named = ", ".join(f"{one.id} {_FATES[one.state]}" for one in flow.held_by)
+    more = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
+    return named + (f", and {more:,} more have not succeeded" if more > 0 else "")
+
+
+def fields_of(flow: Flow) -> dict[str, Any]:
+    """Return a flow as JSON has it. What is not known is left out."""
+    fields = {
+        "state": flow.state,
+        "key": flow.join.key,
+        "chord": flow.chord,
+        "name": flow.name,
+        "callback_id": flow.callback_id,
+        "size": flow.join.size,
+        "succeeded": flow.join.succeeded,
+        "held_by": {one.id: one.state for one in flow.held_by} or None,
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _more(flows: Sequence[Flow]) -> str:
+    """Return the number of flows that are not named, or an empty text."""
+    return f"{'at least ' if len(flows) >= MOST else ''}{len(flows) - NAMED:,}" if len(flows) > NAMED else ""
+
+
+def _arguments(*texts: str) -> str:
+    """A key can have any printable characters, and can begin like an option."""
+    return shlex.join(["--", *texts] if any(one.startswith("-") for one in texts) else texts)
