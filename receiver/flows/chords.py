@@ -14,8 +14,8 @@ from receiver.flows.decision import CHORD
 if TYPE_CHECKING:
     from receiver.outbox.insert import Write
 
-NEVER_S: Final = 100 * 365 * 24 * 3600
-"""So far ahead is a time that should never come."""
+NEVER_S: Final = 50 * 365 * 24 * 3600
+"""So far ahead is a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
 
 _OTHER_TASK: Final = "receiver_joins.operation_key <> new.operation_key"
 _BEGINS: Final = f"({_OTHER_TASK} OR receiver_joins.state = 'unknown')"

@@ -17,11 +17,13 @@ from receiver.flows import chords, joins, results
 from receiver.flows.decision import AFTER, FAILED, SUCCEEDED, State, is_news
 from receiver.flows.end import carried_by, has_end
 from receiver.inbox.access import named, sql
+from receiver.outbox import successors
 from receiver.outbox.activity import note_write
 from receiver.outbox.after import BLOCKED
+from receiver.outbox.progress import Progress
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence, Set
 
     from orbit.mysql.transaction import Asked, Transaction
     from orbit.protocol.events.event import Event
@@ -34,18 +36,15 @@ _HAS_TABLES: Final = sql(
     " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
 )
 _JOINS_OF: Final = sql(
-    "SELECT m.join_id, m.member_id FROM receiver_members AS m FORCE INDEX (by_member)"
-    " STRAIGHT_JOIN receiver_joins AS j ON j.join_id = m.join_id"
+    "SELECT m.join_id, m.member_id, o.state, o.reason FROM receiver_members AS m FORCE INDEX (by_member)"
+    " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
+    " LEFT JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
     f" WHERE m.member_id IN ($keys) AND LEFT(m.join_id, {len(AFTER)}) = '{AFTER}'"
     " AND j.state IN ('waiting', 'held') AND j.queue_id IN ($queue_id, '')"
 )
-_FOLLOW_RETRY: Final = sql(
-    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET task_id = $task_id, state = 'submitted', reason = NULL,"
-    " chosen_queue_id = IF(queue_id = '', $queue_id, chosen_queue_id)"
-    " WHERE operation_key = $key AND queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
-    " AND handler = $handler AND state IN ('waiting', 'submitted')"
-)
-"""A person's retry has the key of its task. Once it has succeeded, the key stands for it."""
+_EXISTING: Final = sql("SELECT join_id FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
+_FOLLOW: Final = named(successors.FOLLOW)
 # The first task with a key counts, as for every derived key. An old end keeps its age, so that the relay asks a person
 # if Orbit's retention may have removed the step that a replay writes again.
 _WRITE_STEPS: Final = RepeatedRow(
@@ -118,53 +117,82 @@ class _Conclusion:
         """Raises the errors of `Transaction.execute`. Safe to cancel."""
         ends = list(self.ends.values())
         queue_id = (ends[0][0] if ends else self.keyed[0]).queue_id
-        if writes := [*_writes_of(ends), *_followed_retries(self.keyed)]:
-            await self._tx.together(*writes)
-        reports = _chord_reports(ends) | await self._reports_by_key(queue_id)
-        begun = {chords.join_id_of(one.id) for _, end in ends for one in end.chords}
+        by_key, follows = await self._read_keys(queue_id)
+        reports = _chord_reports(ends)
         closed = {chords.join_id_of(one) for _, end in ends for one in end.closed}
-        locked = await joins.lock(self._tx, {*reports, *begun, *closed})
-        # A secondhand report can come long after its chord was removed, so it is no sign that one is missing.
-        needed = closed.union(
-            chords.join_id_of(one.chord) for _, end in ends for one in end.members if not one.secondhand
-        )
-        locked += await joins.lock_or_create(self._tx, needed.difference(one.id for one in locked), queue_id)
+        of_chords = await self._chords_to_lock(ends, reports.keys(), closed)
+        if writes := [*_states_of(ends), *follows]:
+            await self._tx.together(*writes)
+        # All joins are locked in the order of their ids, in which those of `after` come before those of chords.
+        locked = await joins.lock(self._tx, by_key)
+        creation: list[Asked] = [(joins.creation_of(of_chords, queue_id), {})] if of_chords else []
+        if writes := [*creation, *_steps_of(ends)]:
+            await self._tx.together(*writes)
+        locked += await joins.lock(self._tx, of_chords)
         counting = [one for one in locked if one.id not in closed]
-        await joins.count(self._tx, counting, reports, may_be_replay=self.replayed)
+        await joins.count(self._tx, counting, reports | by_key, may_be_replay=self.replayed)
         for join in locked:
             if join.id in closed:
                 await joins.save(self._tx, join._replace(state=State.CLOSED))
         if locked or any(end.steps for _, end in ends):
             self._tx.when_over(lambda _: note_write())
 
-    async def _reports_by_key(self, queue_id: str) -> dict[str, dict[str, joins.Report]]:
-        reports: dict[str, dict[str, joins.Report]] = defaultdict(dict)
-        states: dict[str, str] = {}
+    async def _chords_to_lock(
+        self, ends: Sequence[tuple[Event, End]], reported: Set[str], closed: Set[str]
+    ) -> set[str]:
+        """A secondhand report can come long after its chord was removed, so it is no sign that one is missing."""
+        needed = {chords.join_id_of(one.chord) for _, end in ends for one in end.members if not one.secondhand}
+        needed.update(closed, (chords.join_id_of(one.id) for _, end in ends for one in end.chords))
+        if others := reported - needed:
+            needed.update(join_id for (join_id,) in await self._tx.fetch(_EXISTING, {"ids": sorted(others)}))
+        return needed
+
+    async def _read_keys(self, queue_id: str) -> tuple[dict[str, dict[str, joins.Report]], list[Asked]]:
+        """Return the reports for the joins that wait for these events, and what lets their keys' rows name them."""
+        events: dict[str, Event] = {}
         for event in self.keyed:
-            if event.key and is_news(states.get(event.key), event.state):
-                states[event.key] = event.state
-        if states:
-            for join_id, key in await self._tx.fetch(_JOINS_OF, {"keys": sorted(states), "queue_id": queue_id}):
-                reports[join_id][key] = joins.Report(states[key])
-        return reports
+            for key in filter(None, (event.key, event.labels.get(successors.LABEL))):
+                if key not in events or is_news(events[key].state, event.state):
+                    events[key] = event
+        followed = {key for key, one in events.items() if key != one.key or (one.retry_of and one.state == SUCCEEDED)}
+        reports: dict[str, dict[str, joins.Report]] = defaultdict(dict)
+        rows = await self._tx.fetch(_JOINS_OF, {"keys": sorted(events), "queue_id": queue_id}) if events else []
+        for join_id, key, in_outbox, reason in rows:
+            if Progress(in_outbox, reason, None, None, None, None).set_aside:
+                continue  # the result is that of another task with the same key
+            reports[join_id][key] = joins.Report(events[key].state)
+            if in_outbox == "waiting":
+                # The result has overtaken the relay's note of its task, without which `task.result` cannot find it.
+                followed.add(key)
+        return reports, [_follow(key, events[key]) for key in sorted(followed)]
 
 
-def _writes_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
-    """Yield one statement for each kind of row, with the rows in the order of their keys."""
-    begun, steps = [], []
+def _follow(key: str, event: Event) -> Asked:
+    about = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
+    return _FOLLOW, {**about, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
+
+
+def _states_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
+    """Yield the statements for the rows of the result backend, with the rows in the order of their keys."""
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, end in ends:
         about = {"part": results.TASK, "task_id": event.task_id, "ended_at": end.at or event.occurred_at}
         for one in end.states:
             row = {"id": one.id, "state": one.state, "content": one.content, "expires_s": one.expires_s}
             states[one.secondhand].append(row | about)
+    for secondhand, rows in sorted(states.items()):
+        yield _WRITE_STATES[secondhand].of(sorted(rows, key=itemgetter("id"))), {}
+
+
+def _steps_of(ends: Sequence[tuple[Event, End]]) -> Iterator[Asked]:
+    """Yield the statements for the chords that begin and the tasks that follow, with the rows in that order too."""
+    begun, steps = [], []
+    for event, end in ends:
         steps += [_row_of(step, event) for step in end.steps]
         for chord in end.chords:
             steps.append(_row_of(chord.step, event) | {"state": BLOCKED})
             join = {"join_id": chords.join_id_of(chord.id), "size": chord.size}
             begun.append(join | {"key": chord.step.key, "queue_id": event.queue_id})
-    for secondhand, rows in sorted(states.items()):
-        yield _WRITE_STATES[secondhand].of(sorted(rows, key=itemgetter("id"))), {}
     if begun:
         yield _BEGIN_CHORDS.of(sorted(begun, key=itemgetter("join_id"))), {}
     if steps:
@@ -179,12 +207,6 @@ def _row_of(step: Step, event: Event) -> dict[str, Any]:
         "state": "waiting" if step.reason is None else "refused",
         "at": event.occurred_at,
     }
-
-
-def _followed_retries(events: Sequence[Event]) -> Iterator[Asked]:
-    for event in events:
-        if event.retry_of and event.state == SUCCEEDED:
-            yield _FOLLOW_RETRY, {name: getattr(event, name) for name in _FOLLOW_RETRY.names}
 
 
 def _chord_reports(ends: Sequence[tuple[Event, End]]) -> dict[str, dict[str, joins.Report]]:

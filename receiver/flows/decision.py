@@ -16,9 +16,10 @@ from collections.abc import Collection
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from receiver.outbox import after
 from receiver.outbox.keys import derived_key
 
-AFTER: Final = "after "
+AFTER: Final = after.JOIN
 CHORD: Final = "chord "
 """The two beginnings of a join's id."""
 
@@ -37,12 +38,14 @@ class State(StrEnum):
     WAITING = "waiting"
     HELD = "held"
     FAILED = "failed"
+    READY = "ready"
+    """The members would release the task, but another transaction had locked its row. A check releases it soon."""
     RELEASED = "released"
     CLOSED = "closed"
     """Nobody needs the members any more."""
 
 
-OPEN: Final = (State.UNKNOWN, State.WAITING, State.HELD, State.FAILED)
+OPEN: Final = (State.UNKNOWN, State.WAITING, State.HELD, State.FAILED, State.READY)
 
 
 class Join(NamedTuple):
@@ -71,8 +74,8 @@ class Join(NamedTuple):
 
 
 def id_of_after(key: str, queue_id: str) -> str:
-    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
-    return f"{AFTER}{key} {queue_id}".rstrip()
+    """Return the id of the join for a row of the outbox."""
+    return after.join_id(key, queue_id)
 
 
 def failure_key(key: str) -> str:
@@ -106,6 +109,8 @@ def next_state(join: Join, added: Collection[str] = ()) -> State:
     """
     if join.state not in OPEN or join.key is None:
         return State(join.state)
+    if join.state == State.READY:
+        return State.RELEASED
     all_ended = join.has_all_ends and PENDING not in added
     if all_ended and (join.any_end or (join.succeeded >= (join.size or 0) and FAILED not in added)):
         return State.RELEASED

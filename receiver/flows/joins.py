@@ -3,6 +3,9 @@
 Whoever counts holds the join's row until the COMMIT, so of members that end together, exactly one is the last. The row
 is locked once for a whole group of results, after their functions have run. The order of locks is: joins by their ids,
 their members, the outbox, the revocations.
+
+An application locks a blocked row when it submits the same key again, and a revocation when it cancels. It may then
+want a row that a result function has written. So a release never waits for those two locks.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -31,13 +34,17 @@ from receiver.inbox.access import sql
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.order import head_start_s
 from receiver.outbox.replayed import is_unchecked
-from receiver.outbox.request import task_in
+from receiver.outbox.request import task_in, valid_time
 
 if TYPE_CHECKING:
+    from orbit.mysql.statement import Written
     from orbit.mysql.transaction import Transaction
 
 COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing, state"
 """The columns of `Join`."""
+
+MEMBERS_AT_ONCE: Final = 1000
+"""One statement names at most so many members, so that it ends soon and MySQL still uses its index."""
 
 _LOCK: Final = sql(
     f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"
@@ -70,21 +77,29 @@ _ANY_ADDED: Final = sql(
 )
 # A row that is longer than its request has taken the key of a discarded one, and its own join is not made yet.
 _BLOCKED_ROW: Final = (
-    f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}' AND LENGTH(request) = request_bytes"
+    f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}' AND LENGTH(request) <= request_bytes"
 )
-_LOCK_TASK: Final = sql(
-    f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY)"
-    f" {_BLOCKED_ROW} FOR UPDATE"
-)
+_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+_TASK: Final = f"SELECT CAST(request AS BINARY), reason, created_at FROM {_BY_KEY} {_BLOCKED_ROW}"
+_LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE")
+_TRY_LOCK_TASK: Final = sql(f"{_TASK} FOR UPDATE SKIP LOCKED")
+_IS_BLOCKED: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_BLOCKED_ROW}")
 _DUE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
 _RELEASE: Final = sql(
-    "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = $state, reason = $reason,"
+    f"UPDATE {_BY_KEY} SET state = $state, reason = $reason,"
     f" created_at = UTC_TIMESTAMP(6), due_at = {_DUE} {_BLOCKED_ROW}"
 )
+_NOTE_RELEASE: Final = sql(
+    "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
+)
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
-_OF_TASK: Final = "WHERE kind = 'key' AND target = $key AND revoked_at >= $since"
-_LOCK_REVOCATIONS: Final = sql(f"SELECT 1 FROM {_REVOCATIONS} {_OF_TASK} FOR UPDATE")
-_RENEW_REVOCATIONS: Final = sql(f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_OF_TASK}")
+_OF_TASK: Final = "WHERE kind = 'key' AND target = $key"
+_TRY_LOCK_REVOCATIONS: Final = sql(
+    f"SELECT queue_id FROM {_REVOCATIONS} {_OF_TASK} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
+)
+_RENEW_REVOCATION: Final = sql(
+    f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_OF_TASK} AND queue_id = $queue_id"
+)
 _SEND_COPY: Final = sql(
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, created_at, due_at) SELECT * FROM (SELECT $copy AS copy_key, queue_id, handler, request, request_bytes,"
@@ -112,8 +127,13 @@ async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
 async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:
     """Lock these joins. A member can end before its chord is written, as in a replay, so missing ones are created."""
     if ids:
-        await tx.execute(_CREATE_UNKNOWN.of([{"id": one, "queue_id": queue_id} for one in sorted(ids)]))
+        await tx.execute(creation_of(ids, queue_id))
     return await lock(tx, ids)
+
+
+def creation_of(ids: Collection[str], queue_id: str) -> Written:
+    """Return the statement that locks these joins in their order, and creates the missing ones as UNKNOWN."""
+    return _CREATE_UNKNOWN.of([{"id": one, "queue_id": queue_id} for one in sorted(ids)])
 
 
 async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, may_be_replay: bool) -> list[Join]:
@@ -126,12 +146,15 @@ async def count(tx: Transaction, locked: Iterable[Join], reports: Reports, *, ma
     for before in locked:
         if before.state not in OPEN:
             continue
-        join = await _record(tx, before, reports.get(before.id, {}))
+        join, reported = before, sorted(reports.get(before.id, {}).items())
+        for start in range(0, len(reported), MEMBERS_AT_ONCE):
+            join = await _record(tx, join, dict(reported[start : start + MEMBERS_AT_ONCE]))
         join = join._replace(state=next_state(join, await _added_states(tx, join)))
+        if join.state == State.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
+            join = join._replace(state=State.READY)
         if join != before:
             await save(tx, join)
         if join.state == State.RELEASED:
-            await release(tx, join, may_be_replay=may_be_replay)
             released.append(join)
         elif join.state == State.FAILED and before.state != State.FAILED:
             await _send_failure(tx, join)
@@ -145,8 +168,6 @@ async def save(tx: Transaction, join: Join) -> None:
 
 async def _record(tx: Transaction, join: Join, reports: Mapping[str, Report]) -> Join:
     """Write the members that have news, and return the join with its new counts."""
-    if not reports:
-        return join
     rows = await tx.fetch(_MEMBERS, {"id": join.id, "members": sorted(reports), "run": join.run})
     known = {member: (state, added) for member, state, added in rows}
     changed = []
@@ -172,18 +193,32 @@ async def _added_states(tx: Transaction, join: Join) -> Sequence[str]:
     return []
 
 
-async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> None:
-    """Let the relay submit the task of a join, unless a person has released or discarded it."""
+async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
+    """Let the relay submit the task of a locked join, unless a person has released or discarded it.
+
+    Return False if another transaction has locked the task's row. Nobody checks a chord later, so that waits instead.
+    """
     row = {"key": join.key, "queue_id": join.queue_id}
-    for request, reason, created_at in await tx.fetch(_LOCK_TASK, row):
-        is_in_doubt = may_be_replay and is_unchecked(reason)
-        state, reason = ("refused", reason) if is_in_doubt else ("waiting", None)
-        head_start = _head_start_s(request, join)
-        await tx.execute(_RELEASE, {**row, "state": state, "reason": reason, "head_start_s": head_start})
-        # The row counts as new, so that it is neither late nor too old. But a cancellation only holds for older rows.
-        cancelled = {"key": join.key, "since": created_at}
-        if not join.is_chord and await tx.fetch(_LOCK_REVOCATIONS, cancelled):
-            await tx.execute(_RENEW_REVOCATIONS, cancelled)
+    if not (found := await tx.fetch(_LOCK_TASK if join.is_chord else _TRY_LOCK_TASK, row)):
+        return not await tx.fetch(_IS_BLOCKED, row)
+    ((request, reason, created_at),) = found
+    is_in_doubt = may_be_replay and is_unchecked(reason)
+    state, reason = ("refused", reason) if is_in_doubt else ("waiting", None)
+    # The row counts as new, so that it is neither late nor too old.
+    await tx.execute(_RELEASE, {**row, "state": state, "reason": reason, "head_start_s": _head_start_s(request, join)})
+    if not join.is_chord:
+        await _keep_cancellations(tx, join, valid_time(created_at))
+    return True
+
+
+async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> None:
+    """A cancellation only holds for older rows, so the join keeps the row's first time; see `receiver.outbox.revoked`.
+
+    Those that are committed are also renewed, for workers of 0.6.0, and so that they last as long as the task.
+    """
+    await tx.execute(_NOTE_RELEASE, {"id": join.id, "since": since})
+    for (queue_id,) in await tx.fetch(_TRY_LOCK_REVOCATIONS, {"key": join.key, "since": since}):
+        await tx.execute(_RENEW_REVOCATION, {"key": join.key, "queue_id": queue_id})
 
 
 async def _send_failure(tx: Transaction, join: Join) -> None:

@@ -234,7 +234,7 @@ receiver_joins: Final = Table(
         comment="汇合的标识：after 加操作键与队列，或 chord 加任务组标识",
     ),
     Column("operation_key", String(128), nullable=True, comment="等待中的任务在发件箱里的操作键；只知道成员时为 NULL"),
-    _id("queue_id", comment="该任务所在队列的标识；空串表示本库唯一有接收方的队列"),
+    _id("queue_id", comment="等待中的任务所在队列的标识；空串表示本库唯一有接收方的队列"),
     Column("any_end", TINYINT(1), nullable=False, comment="1 表示成员以任何结局结束即可放行，0 表示必须全部成功"),
     Column("run", INTEGER(unsigned=True), nullable=False, comment="同一标识第几次被使用，只有同一轮的成员才计数"),
     Column("size", INTEGER(unsigned=True), nullable=True, comment="成员的个数，尚未确定时为 NULL"),
@@ -242,9 +242,13 @@ receiver_joins: Final = Table(
     Column("failed", INTEGER(unsigned=True), nullable=False, comment="已结束但未成功的成员个数"),
     Column("missing", INTEGER(unsigned=True), nullable=False, comment="发件箱里找不到的成员个数"),
     Column(
-        "state", String(16), nullable=False, comment="本行的状态：unknown、waiting、held、failed、released 或 closed"
+        "state",
+        String(16),
+        nullable=False,
+        comment="本行的状态：unknown、waiting、held、failed、ready、released 或 closed",
     ),
     _time("changed_at", comment="进入该状态的时间，数据库时钟的 UTC"),
+    _time("blocked_at", nullable=True, comment="已放行的任务当初写入发件箱的时间，尚未放行时为 NULL"),
     Index("by_state", "state", "changed_at"),
     comment="Result Inbox, version 10",
     **_OPTIONS,

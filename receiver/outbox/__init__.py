@@ -11,6 +11,7 @@ alone, idle           commits a task by itself, and keeps the connections for th
 outages               when a running task waits for MySQL to take what it sends
 tenants               which outbox gets a task after its connection has changed to another database
 progress              the query with which the application reads a task's state and result
+successors            which task a key stands for after a person's repair
 relay                 submits the committed rows; it runs in every receiver
 outcome, activity     what becomes of a row after a try, and when the relay polls for new ones
 commits               waits for the server's next COMMIT, so that the relay need not poll

@@ -22,15 +22,19 @@ BLOCKED: Final = "blocked"
 """The state of a row that waits for other tasks. No relay of any release submits it."""
 KEYS_MOST: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
+JOIN: Final = "after "
+"""The id of such a row's join begins with this."""
 
 _NAMED: Final = 5
+_SEAM: Final = b'}{"keys":['
+"""Where a request ends and its keys begin. No valid JSON contains this."""
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
 
 
 class After(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a task waits for."""
 
-    keys: tuple[_Key, ...]
+    keys: Annotated[tuple[_Key, ...], msgspec.Meta(min_length=1)]
     any_end: bool = False
 
 
@@ -64,6 +68,17 @@ def blocked(row: dict[str, Any], after: After) -> dict[str, Any]:
         "state": BLOCKED,
         "reason": None,
     }
+
+
+def without_keys(column: bytes) -> bytes:
+    """Return the request in the column `request`, whether or not keys follow it."""
+    request, seam, _ = column.partition(_SEAM)
+    return request + seam[:1]
+
+
+def join_id(key: str, queue_id: str) -> str:
+    """Return the id of the join for a row of the outbox. Stored joins have it, so it may never change."""
+    return f"{JOIN}{key} {queue_id}".rstrip()
 
 
 def keys_to_find(row: Mapping[str, Any]) -> Sequence[str]:

@@ -43,12 +43,15 @@ _BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _NAMES: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {BATCH_BYTES})"
+# The `due_at` of a blocked row is the time of its next check. That is within a day, or for a chord never.
+_BLOCKED: Final = (
+    "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state) WHERE state = 'blocked' AND queue_id IN ($own, '') AND due_at"
+)
 
 FIRST_DUE: Final = sql(
     "SELECT "
     + "".join(f"(SELECT due_at {_DUE.format(queue)} ORDER BY due_at LIMIT 1), " for queue in ("$own", "''"))
-    + "EXISTS (SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
-    " WHERE state = 'blocked' AND queue_id IN ($own, '') AND due_at <= UTC_TIMESTAMP(6))"
+    + f"EXISTS ({_BLOCKED} <= UTC_TIMESTAMP(6)), EXISTS ({_BLOCKED} <= ADDDATE(UTC_TIMESTAMP(6), 1))"
 )
 LOCK_DUE: Final = sql(
     f"SELECT {_NAMES}, IF(LENGTH(request) <= {_SMALL_BYTES}, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
@@ -100,18 +103,19 @@ class InPlace(NamedTuple):
 class Due(NamedTuple):
     """Which of a relay's queue and NO_QUEUE have due rows, first the one that has waited longer.
 
-    `has_blocked` says that the check of a blocked row is due.
+    `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of one is due.
     """
 
     queues: list[str]
+    needs_check: bool
     has_blocked: bool
 
 
 async def poll(transaction: Transaction, queue_id: str) -> Due:
     """Return what is due for the relay of this queue."""
-    ((*times, has_blocked),) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
+    ((*times, needs_check, has_blocked),) = await transaction.fetch(FIRST_DUE, {"own": queue_id})
     due = [(valid_time(at), name) for at, name in zip(times, (queue_id, NO_QUEUE), strict=True) if at]
-    return Due([name for _, name in sorted(due)], bool(has_blocked))
+    return Due([name for _, name in sorted(due)], bool(needs_check), bool(has_blocked))
 
 
 async def claim(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, Type
 
 from orbit.protocol.events.event import Event
 from receiver.outbox.replayed import is_unchecked
+from receiver.outbox.successors import RESUBMITTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -88,7 +89,7 @@ def result_of(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[str], R
         return None
     state: Any = found.state.upper() if found.set_aside else "PENDING"
     result = code = None
-    if (event := found.event) is not None:
+    if found.reason != RESUBMITTED and (event := found.event) is not None:
         state, code = event.state, event.error_code
         result = decode(found.result) if state == "SUCCEEDED" and found.result is not None else None
     return TaskResult(key=key, state=state, result=result, error_code=code, task_id=found.task_id)

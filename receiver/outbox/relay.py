@@ -46,6 +46,8 @@ CALL_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 5.0
 """The relay's longest pause: after repeated failures, and while the table is missing or may not be read."""
 FINISH_S: Final = 1.0
+WATCH_S: Final = 1.0
+"""While rows are blocked, the checks run at most so often without being due, to notice a cancellation."""
 
 _log: Final = get_logger(__name__)
 
@@ -71,6 +73,7 @@ class Relay:
         self._draining = draining
         self._check_blocked = check_blocked
         self._checking: asyncio.Task[None] | None = None
+        self._watch_at = 0.0
         self._queue_id = client.credentials.queue_id
         self._outbox = Outbox(lanes, self._queue_id, budget_s=CALL_S)
         self.activity = Activity()
@@ -132,7 +135,7 @@ class Relay:
         if due is None:
             await asyncio.sleep(LONGEST_PAUSE_S)
             return 0
-        if due.has_blocked:
+        if due.needs_check or (due.has_blocked and time.monotonic() >= self._watch_at):
             self._begin_checks()
         for queue_id in due.queues:
             ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
@@ -156,6 +159,9 @@ class Relay:
         if self._checking is not None and self._checking.done():
             self._checking.result()
             self._checking = None
+        if self._check_blocked is None and not self._watch_at:
+            _log.warning("tasks wait in the outbox", reason="only the receiver of an App releases tasks with `after`")
+        self._watch_at = time.monotonic() + WATCH_S
         if self._checking is None and self._check_blocked is not None:
             self._checking = asyncio.create_task(self._check(self._check_blocked), name="receiver-joins")
 

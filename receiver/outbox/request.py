@@ -23,7 +23,7 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT
-from receiver.outbox.after import after_of, blocked
+from receiver.outbox.after import after_of, blocked, without_keys
 from receiver.outbox.order import head_start_s
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
@@ -113,7 +113,8 @@ def check_names(given: Mapping[str, object], known: Mapping[str, object]) -> Non
 
 def task_in(request: str | bytes, queue_id: str) -> SubmitTask:
     """Read the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
-    text = _opening(queue_id or _ANY_QUEUE).encode() + (request.encode() if isinstance(request, str) else request)[1:]
+    stored = without_keys(request.encode() if isinstance(request, str) else request)
+    text = _opening(queue_id or _ANY_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `row_of`; msgspec alone has no limit for nesting
     return _decode(text)
 

@@ -9,7 +9,8 @@ from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.grouped_calls import GroupedCalls
 from orbit.runtime.logs import get_logger
 from receiver.inbox.access import Rows, if_migrated, sql
-from receiver.outbox.request import valid_time
+from receiver.outbox import after
+from receiver.outbox.request import NO_QUEUE, valid_time
 from receiver.outbox.revocations import Revocation, Target
 
 if TYPE_CHECKING:
@@ -32,6 +33,11 @@ FIND: Final = sql(
 SENT_AT: Final = sql(
     "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
 )
+# A row that is newer than its join's release only uses the same key again.
+BLOCKED_AT: Final = sql(
+    "SELECT MIN(blocked_at) FROM receiver_joins WHERE join_id IN ($ids) AND changed_at >= $written_at"
+)
+"""A release renews a row's `created_at`, without waiting for a cancellation that is not committed yet."""
 
 _log: Final = get_logger(__name__)
 
@@ -53,6 +59,7 @@ class Revoked:
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
         self._rows = Rows(lanes, {"queue_id": queue_id}, CALL_S)
+        self._queue_id = queue_id
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._in_own_loop, calls=_TASKS_AT_ONCE)
         self._in_use = True
@@ -107,7 +114,15 @@ class Revoked:
         own = [revocation for target, revocation in stored if target in lookup.targets]
         if not own:
             return None
-        ((written_at,),) = await self._rows.fetch(SENT_AT, key=lookup.key)
-        sent_at = min(filter(None, (written_at and valid_time(written_at), lookup.sent_by)), default=None)
+        sent_at = min(filter(None, (await self._written_at(lookup.key), lookup.sent_by)), default=None)
         meant = [one for one in own if one.covers(sent_at, lookup.reach_s)]
         return max(meant, key=lambda one: (one.terminate_signal is not None, one.revoked_at), default=None)
+
+    async def _written_at(self, key: str) -> datetime | None:
+        """Return when the application wrote the task with this key, or None if it has no row."""
+        ((created_at,),) = await self._rows.fetch(SENT_AT, key=key)
+        if created_at is None:
+            return None
+        ids = [after.join_id(key, queue_id) for queue_id in (self._queue_id, NO_QUEUE)]
+        found = await if_migrated(self._rows.fetch(BLOCKED_AT, ids=ids, written_at=valid_time(created_at)))
+        return valid_time((found and found[0][0]) or created_at)

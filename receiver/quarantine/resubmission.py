@@ -13,11 +13,13 @@ from msgspec import Raw
 
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
+from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app import exactly_once
 from receiver.handler.guard import NotAllowed
+from receiver.outbox import successors
 from receiver.outbox.insert import by_payload
 from receiver.outbox.request import row_of
-from receiver.outbox.statement import statement_of
+from receiver.outbox.statement import statement_before, statement_of
 from receiver.quarantine.rows import MOST
 
 if TYPE_CHECKING:
@@ -38,8 +40,7 @@ def handler_for(app: App) -> OnResult:
             raise NotAllowed(_REFUSAL)
         payload = exactly_once.payload_in(event)
         if (task := _task_of(app, event)) is not None:
-            # As it was stored, because decoding can change a value, and a label says what null means.
-            await tx.execute(task.statement(Raw(payload), labels=dict(event.labels)))
+            await _submit(tx, event, task, payload)
             return
         from receiver.celery import messages  # Celery is optional
 
@@ -47,6 +48,20 @@ def handler_for(app: App) -> OnResult:
         await tx.execute(statement_of(by_payload(row_of(*made), made.key)))
 
     return resubmit
+
+
+async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payload: bytes) -> None:
+    """The result is stored as a success. But what waits for its key must wait for the new task; see `successors`."""
+    labels = dict(event.labels)
+    if event.key:
+        has_room = len(labels.keys() | {successors.LABEL}) <= LABELS_MAX
+        if has_room:
+            labels.setdefault(successors.LABEL, event.key)
+        about = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
+        reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
+        await tx.execute(statement_before((successors.FOLLOW, {**about, "reason": reason, "is_final": False})))
+    # As it was stored, because decoding can change a value, and a label says what null means.
+    await tx.execute(task.statement(Raw(payload), labels=labels))
 
 
 def is_refusal(failure: HandlerFailed) -> bool:

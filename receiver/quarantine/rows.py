@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -19,6 +20,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.app import exactly_once
+from receiver.flows import discards
 from receiver.inbox import view_sql
 from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
@@ -101,6 +103,7 @@ _DISCARD: Final = sql(
 )
 _BODY_MARK: Final = f'"{exactly_once.MARK}":'
 _BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
+_UNSTORED: Final = sql(f"SELECT {_COLUMNS} {_MINE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}")
 _STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_MINE} AND delivery_id IN ($ids)")
 _ACCEPTED: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_ONE}")
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
@@ -253,6 +256,16 @@ class Quarantine:
                 with suppress(InvalidJSON, InvalidValue):
                     await self.give_up(delivery_id, Event.parse(found[1].encode()))
         await self._change(_DISCARD, ids=list(delivery_ids))
+        for entry in map(_entry, await self._fetch(_UNSTORED, ids=list(delivery_ids))):
+            if entry.key and entry.task_id:
+                await self._end_member(entry.key, entry.task_id)
+
+    async def _end_member(self, key: str, task_id: str) -> None:
+        """Each step has its own transaction, because the database or the account may lack its tables."""
+        queue_id = self._scope["queue_id"]
+        mark = partial(discards.mark, key=key, task_id=task_id, queue_id=queue_id)
+        await if_migrated(self._lane.run(mark, budget_s=CALL_S))
+        await if_migrated(self._lane.run(partial(discards.hurry, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, end: Mapping[str, object] | None = None) -> None:
         """Discard an event, and write its `notice_of` in the same transaction."""

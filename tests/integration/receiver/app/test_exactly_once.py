@@ -188,4 +188,4 @@ async def test_a_resubmitted_task_gets_what_its_body_would_have_got(shop, given,
     (event,) = await run_tasks(before, dsn=shop.dsn)
     await apply(resubmission.handler_for(after), event, dsn=shop.dsn, name="another")
     (resubmitted,) = await run_tasks(after, dsn=shop.dsn)
-    assert (got, resubmitted.labels) == ([arrives, arrives], event.labels)
+    assert (got, resubmitted.labels) == ([arrives, arrives], {**event.labels, "resubmitted_key": event.key})
