@@ -185,8 +185,11 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
             write_size(chord_size)
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
-        """Let the chord of the running task wait for one more member."""
-        chords.add_member(self.app, group_id, result.id)
+        """Let the chord of the running task wait for one more member. A chord that Celery polls cannot."""
+        if self.app in celery_apps():
+            chords.add_member(self.app, group_id, result.id)
+        else:
+            super().add_to_chord(group_id, result)
 
     def on_chord_part_return(self, request: Any, state: str, result: object, **_: object) -> None:
         """Collect the member's end. The callback needs its value also if the task ignores its result."""
