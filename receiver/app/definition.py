@@ -199,7 +199,9 @@ class App(Router, WorkerRunner):
         """Let workers of a queue, or of all, run a handler. Not for applications. Raises InvalidConfiguration."""
         name = handler.capability.handler
         if len(self._registry.handlers) == CAPABILITIES_MAX:
-            raise InvalidConfiguration(f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task")
+            problem = f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task"
+            of_queues = "; each of Celery's queues takes four of them, or six with receiver.celery:Backend"
+            raise InvalidConfiguration(problem + ("" if self.celery is None else of_queues))
         self._registry.add(handler)
         self._queue_of[handler.capability] = queue_name
         self._expect(name)
