@@ -223,6 +223,8 @@ def _lasting_part(message: Message) -> str:
         return ""  # what waits for a chord only has ids, and an error only says that the task is given up
     if end:  # the second form of a value says nothing new, and a pickle can differ between two runs
         end = {name: one for name, one in end.items() if name != values.EXACT}
+        if "key" in end:  # it names the task, whose message a restore may have removed since
+            return _ADDRESS.sub(">", ascii(end))
     arguments = message[STORED]["key"] if STORED in message else _own_payload(message)[:2]
     return _ADDRESS.sub(">", ascii((arguments, end)))
 
