@@ -1,8 +1,9 @@
 """What MySQL commits and keeps for a Celery task with one small argument: with `exactly_once`, and without.
 
-Orbit is embedded. The application has no result backend, and nothing listens for a task's success. Both sides get the
-same number of tasks in a second, because that decides how many share a COMMIT. The sender's COMMIT is not counted, but
-its bytes are. Tables grow by whole pages, so their figure needs some hundred tasks in a round.
+Orbit is embedded, and nothing listens for a task's success. The application has no result backend in the first case,
+and ours in the second, on both sides. Both get the same number of tasks in a second, because that decides how many
+share a COMMIT. The sender's COMMIT is not counted, but its bytes are. Tables grow by whole pages, so their figure needs
+some hundred tasks in a round.
 """
 
 from __future__ import annotations
@@ -20,6 +21,11 @@ from orbit.sandbox.mysql.server import admin_cursor
 if TYPE_CHECKING:
     from bench.harness.agent import Agent
 
+CASES: Final[dict[str, dict[str, str]]] = {
+    "one small argument": {},
+    "with a stored result": {"CELERY_RESULT_BACKEND": "receiver.celery:Backend"},
+}
+"""The variables of each case."""
 TASKS_A_SECOND: Final = 40
 # A task that follows from a result enters the outbox in that result's transaction, so this also waits for it.
 _FINISHED: Final = """
@@ -30,18 +36,20 @@ _FINISHED: Final = """
 
 
 def measure(run: Run) -> None:
-    """Compare both kinds on one worker."""
+    """Compare both kinds on one worker, for each case."""
+    for case, variables in CASES.items():
+        if run.wants(case):
+            with running_embedded(run) as system:
+                system.environ |= variables
+                _compare(run, case, system)
+
+
+def _compare(run: Run, case: str, system: Embedded) -> None:
     kinds, tasks = ("exactly_once", "plain"), run.scaled(600, least=40)
-    with (
-        running_embedded(run) as system,
-        sender(system, system.server, system.dsn, "once") as producer,
-        system.worker("bench.agents.once:app"),
-    ):
+    with sender(system, system.server, system.dsn, "once") as producer, system.worker("bench.agents.once:app"):
         for kind in kinds:
             _run_tasks(system, producer, kind, 20)  # opens connections
-        run.compare(
-            "one small argument", *(Side(kind, partial(_cost, system, producer, kind, tasks)) for kind in kinds)
-        )
+        run.compare(case, *(Side(kind, partial(_cost, system, producer, kind, tasks)) for kind in kinds))
 
 
 def _run_tasks(system: Embedded, producer: Agent, kind: str, tasks: int) -> None:

@@ -113,7 +113,14 @@ def test_only_the_chosen_case_is_compared_with_a_commit():
 
 def test_exactly_once_is_compared_with_a_plain_task():
     lines = bench("exactly_once")
-    assert [line["unit"] for line in lines] == ["commits", "kB in tables", "kB in the binary log"]
+    assert [line["unit"] for line in lines] == 2 * ["commits", "kB in tables", "kB in the binary log"]
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
+
+
+def test_flows_are_compared_with_django_celery_results_and_with_smaller_ones():
+    # It fails unless each flow comes to its value.
+    lines = bench("flows")
+    assert [line["reference_name"] for line in lines] == 2 * ["django-celery-results"] + 4 * ["10"]
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in lines)
 
 
