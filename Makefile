@@ -220,7 +220,7 @@ SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
 # ONLY names faults of one kind of run.
-HANDLER ?= $(if $(ONLY),orm,orm embedded)
+HANDLER ?= $(if $(ONLY),orm,orm embedded flows separate-flows)
 
 .PHONY: chaos
 chaos: $(installed) ## Let everything fail at random and check every event: SEED=7 SECONDS=300 ONLY=kill HANDLER=processes

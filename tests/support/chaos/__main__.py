@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from tests.support.chaos.embedded.run import chaos as embedded_chaos
+from tests.support.chaos.flows.run import chaos as flows_chaos
 from tests.support.chaos.run import chaos
 from tests.support.chaos.shop import HANDLERS
 
@@ -20,7 +21,7 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--seed", type=int, required=True)
 @click.option("--seconds", type=float, required=True)
 @click.option("--only", default="", help="Only cause faults whose names have this text.")
-@click.option("--handler", type=click.Choice([*HANDLERS, "embedded"]), default="orm")
+@click.option("--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows"]), default="orm")
 def main(seed: int, seconds: float, only: str, handler: str) -> None:
     """Run the platform and the receivers with the faults of this seed."""
     # The workers in this process log every fault.
@@ -33,6 +34,9 @@ def main(seed: int, seconds: float, only: str, handler: str) -> None:
 
     if handler == "embedded":
         run = asyncio.run(embedded_chaos(seed, seconds, folder, say, only=only))
+    elif handler.endswith("flows"):
+        # Half of the time, because there are two such runs.
+        run = asyncio.run(flows_chaos(seed, seconds / 2, folder, say, only=only, separate=handler != "flows"))
     else:
         run = asyncio.run(chaos(seed, seconds, folder, say, only=only, handler=handler))
     say("everything has come to rest")

@@ -75,10 +75,13 @@ class Member:
         self.runs: list[tuple[ReceiverProcess, int]] = []
         """The earlier processes with their exit codes."""
         self.busy = asyncio.Lock()
+        self.may_start = asyncio.Event()
+        self.may_start.set()
 
     async def run(self) -> None:
         """Keep it running until `stop`."""
         while not self._stopping:
+            await self.may_start.wait()
             async with ReceiverProcess(*self._command, variables=self._variables, own_group=self._own_group) as process:
                 self.process = process
                 code, _ = await process.ended(float("inf"))

@@ -12,6 +12,7 @@ from tests.support.database.admin import sql
 from tests.support.receiver.commands import ran
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
 SIDE: Final = "receiver"
@@ -28,20 +29,29 @@ class EmbeddedWorld(World):
         """Until this `time.monotonic()`, MySQL may keep the locks of a frozen connection."""
 
     async def _open(self) -> None:
+        await self._create_database(app.TABLES)
+        await self._install("--embedded")
+        self.calls_file.touch()
+        await self._start_workers(f"{app.__name__}:app", {CALLS_VARIABLE: str(self.calls_file)})
+
+    async def _create_database(self, tables: Iterable[str]) -> None:
         server = await self._server()
         self.servers = {SIDE: server}
         database = await asyncio.to_thread(server.create_database, "shop")
         self.receiver_dsn = database.admin
         self.account = await asyncio.to_thread(server.create_account, database, ["ALL PRIVILEGES"])
         self.variables = {"ORBIT_RECEIVER_DSN": self.account.render()}
-        installed = await ran.one("init", "--embedded", variables=self.variables)
-        assert installed.code == 0, installed
-        for statement in app.TABLES:
+        for statement in tables:
             await sql(self.account, statement)
-        self.calls_file.touch()
+
+    async def _install(self, *options: str) -> None:
+        installed = await ran.one("init", *options, variables=self.variables)
+        assert installed.code == 0, installed
+
+    async def _start_workers(self, name: str, more: Mapping[str, str]) -> None:
         for pool in POOLS:
             dsn = await self._through(SIDE, self.account)
-            variables = {"ORBIT_RECEIVER_DSN": dsn.render(), CALLS_VARIABLE: str(self.calls_file)}
-            self._keep_running(Member(("work", f"{app.__name__}:app", pool), variables, own_group=True))
+            variables = {**self.variables, **more, "ORBIT_RECEIVER_DSN": dsn.render()}
+            self._keep_running(Member(("work", name, pool), variables, own_group=True))
         for member in self.members:
             await member.consuming()
