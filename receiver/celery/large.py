@@ -17,6 +17,7 @@ from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_of
 from receiver.celery import first_sent
 from receiver.celery.messages import ANNOUNCE, LARGE, LARGE_ANNOUNCE, STORED, Submission, message_in
+from receiver.flows.results import UNUSED_PIECES_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,8 +34,9 @@ _PART_BYTES: Final = 256 * KIB
 """Even if every character is escaped, a part's INSERT is shorter than that of the largest payload."""
 _INSERT: Final = (
     "INSERT INTO receiver_bodies (sha256, part, operation_key, queue_id, content, written_at)"
-    " VALUES (%(sha256)s, %(part)s, %(operation_key)s, %(queue_id)s, %(content)s, UTC_TIMESTAMP(6))"
-    " ON DUPLICATE KEY UPDATE written_at = UTC_TIMESTAMP(6)"
+    " VALUES (%(sha256)s, %(part)s, %(operation_key)s, %(queue_id)s, %(content)s,"
+    " ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(ahead_s)s SECOND))"
+    " AS new ON DUPLICATE KEY UPDATE written_at = new.written_at"
 )
 
 # An application's own headers can have any size, so a reference has only these.
@@ -90,10 +92,15 @@ def by_reference(task: Submission) -> Submission:
 def inserts_of(task: Submission, queue_id: str) -> list[Write]:
     """Return the statements that store the message of a large task."""
     text = bytes(task.payload)
-    common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id}
+    common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
     # kombu's JSON is ASCII, so it can be cut anywhere, and no character set of a connection changes it.
     parts = (text[start : start + _PART_BYTES].decode("ascii") for start in range(0, len(text), _PART_BYTES))
     return [(_INSERT, {**common, "part": number, "content": part}) for number, part in enumerate(parts)]
+
+
+def beforehand(writes: list[Write]) -> list[Write]:
+    """Date a message ahead whose task only follows with an end. Retention would take it for one whose task has left."""
+    return [(text, {**values, "ahead_s": UNUSED_PIECES_S} if text is _INSERT else values) for text, values in writes]
 
 
 def without_arguments(reference: Mapping[str, Any]) -> Message:

@@ -11,7 +11,7 @@ from msgspec import Raw
 from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.celery import collecting, packing, writing
+from receiver.celery import collecting, large, packing, writing
 from receiver.celery.running import NON_FINAL_CODES
 from receiver.flows.end import End, result_with
 
@@ -75,5 +75,5 @@ def _written(collector: Collector, headers: Mapping[str, Any], room: int) -> End
     """Return the end, once all that it refers to is committed."""
     end, before = packing.packed(collector, headers, room)
     for writes in before:
-        writing.write_row(None, writes, joins=False)
+        writing.write_row(None, large.beforehand(writes), joins=False)
     return end

@@ -18,9 +18,13 @@ from receiver.commands.run import USAGE, fail, read_settings, run, say
 from receiver.inbox.access import Rows
 from receiver.outbox.rows import CALL_S, Outbox
 from receiver.repair.prune import outbox
+from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon
+from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
 from receiver.repair.prune.prune import Pruned, Pruner
+from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.verify.reading import Reader
 from receiver.restore.gone import Gone
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load, load_prune_dsn, warn_of_exposure
@@ -28,6 +32,7 @@ from receiver.setup.startup import check_again
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
+    from receiver.repair.prune.sweep import Commit
     from receiver.settings import Settings
 
 
@@ -42,7 +47,9 @@ def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_exposure(dsn, variable)
-    # First, because a row of the outbox stays unless its task has a view.
+    if not dry_run:  # first, because a join keeps the rows of its members
+        run(_prune_flows(dsn, settings, older_than), variable)
+    # Before the inbox, because a row of the outbox stays unless its task has a view.
     sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
     if not dry_run:
@@ -87,9 +94,10 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
         rows = Outbox(lane, settings.credentials.queue_id)
         if await rows.summary() is None:
             return None
-        count = 0
+        count, awaited = 0, Awaited(lane, settings.credentials.queue_id)
         try:
-            async for page in rows.done(await rows.now() - older_than):
+            async for done in rows.done(await rows.now() - older_than):
+                page = await awaited.without(done)
                 if dry_run:
                     count += len(page)
                     continue
@@ -100,6 +108,37 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
                 raise
             say(f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it")
         return count
+
+
+async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        Lane(settings.dsn, name="receiver-prune") as lane,
+        Lane(dsn, name="receiver-prune") as deleting,
+    ):
+        commit: Commit = partial(deleting.run, budget_s=CALL_S)
+        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
+        joins = Joins(client, lane, commit)
+        try:
+            await remove_expired(lane, commit)
+            await Leftovers(client, lane, commit).date_bodies()
+            if await joins.exist():
+                await joins.remove_finished(Cutoffs(finished=before, failed=before))
+                # This command deletes the outbox's row of a failed member while Orbit can still retry that.
+                oldest = (await read_horizon(client)).oldest
+                await joins.remove_broken_chords(min(before, oldest.replace(tzinfo=None)) if oldest else before)
+            await joins.remove_rows_without_chords(before)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            say(
+                f"old joins and expired results stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT, UPDATE and"
+                " DELETE on the tables"
+            )
+        except HTTPError as error:
+            if error.code != ErrorCode.PERMISSION_DENIED:
+                raise
+            say("old joins stay; asking whether Orbit can still retry their tasks takes tasks:read")
 
 
 async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:

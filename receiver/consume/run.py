@@ -107,7 +107,7 @@ async def consume(
 
     With `http`, answer requests for metrics and health there. With `page`, serve the page for people. The context
     `while_ready` lasts from when all checks have passed until the end of the drain. `settings` are from `locate`.
-    With `removes`, apply their retention.
+    With `removes`, apply their retention, and remove Celery's expired results.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
     DatabaseError before it takes any deliveries, and OrbitError if the platform permanently refuses this consumer.
@@ -217,7 +217,7 @@ async def consume(
                     raising,
                     allowance.close_spare(),
                 ]
-                if retention is not None:
+                if removes:
                     remover = Remover(client, lanes, settings, fence.check, admission.earlier_names)
                     watches.append(remover.run(retention))
                 await _run(consumer, relay, watches, shutdown)

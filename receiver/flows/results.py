@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import secrets
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final
 
@@ -27,9 +28,11 @@ GROUP: Final = "group"
 PIECE_BYTES: Final = 256 * 1024
 UNUSED_PIECES_S: Final = 30 * 24 * 3600
 """So long do pieces wait for the end that refers to them. A worker may have died before its report."""
+_REPLACED_PIECES_S: Final = 3600
+"""Pieces that commit with their state wait for nothing. They are looked at soon, because progress is often replaced."""
 
 _BASE64: Final = "base64 "
-_PIECES: Final = re.compile(r"pieces ([0-9a-f]{32}) (\d{1,4})")
+_PIECES: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
 _INSERT: Final = (
@@ -94,11 +97,14 @@ def serialized_in(content: str) -> str | bytes:
     return b64decode(content.removeprefix(_BASE64)) if content.startswith(_BASE64) else content
 
 
-def in_pieces(result_id: str, content: str) -> tuple[str, list[Write]]:
-    """Return a short content that refers to pieces, and the statements that write these."""
+def in_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S) -> tuple[str, list[Write]]:
+    """Return a short content that refers to pieces, and the statements that write these.
+
+    Their names are partly random. Otherwise, an old state that expires could take along those of an end on its way.
+    """
     starts = range(0, len(content), PIECE_BYTES)
-    reference = f"pieces {_digest(content)} {len(starts)}"
-    common = {"id": result_id, "state": "", "expires_s": UNUSED_PIECES_S}
+    reference = f"pieces {_digest(content)}{secrets.token_hex(4)} {len(starts)}"
+    common = {"id": result_id, "state": "", "expires_s": due_s}
     return reference, [
         (_OVERWRITE, common | {"part": part, "content": content[start : start + PIECE_BYTES]})
         for part, start in zip(parts_in(reference), starts, strict=True)
@@ -136,7 +142,7 @@ def write_group(result_id: str, content: str, expires_s: int) -> list[Write]:
 
 
 def _fitting(result_id: str, content: str) -> tuple[str, list[Write]]:
-    return in_pieces(result_id, content) if len(content) > PIECE_BYTES else (content, [])
+    return in_pieces(result_id, content, _REPLACED_PIECES_S) if len(content) > PIECE_BYTES else (content, [])
 
 
 def forget(result_id: str, part: str) -> Write:

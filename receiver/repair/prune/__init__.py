@@ -4,6 +4,10 @@ prune                       the command: remove the results of old events, or th
 retention                   the worker's passes, which begin with Orbit
 sweep, retention_sql        one such pass over the receiver's tables
 leftovers                   large messages, revocations and control messages, for the command and the worker
+expiry                      expired rows of Celery's result backend, for the command and the worker
+joins                       joins, their members and the blocked rows of lost chords, for the command and the worker
+awaited                     which rows must stay for the tasks that wait for others
+chords                      which chords a task or a person can still complete
 needs                       the privileges, permissions and indexes for it
 tasks                       the transaction that removes a task's rows, for the command and the worker
 outbox                      delete finished rows of the outbox, for the command and the worker

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.outbox.rows import Entry
+    from receiver.repair.prune.sweep import Commit
 
 PAGE: Final = 500
 REVOCATION_REACH: Final = timedelta(days=30)
@@ -38,11 +39,12 @@ REVOCATION_REACH: Final = timedelta(days=30)
 
 OLD_BODIES: Final = sql(
     "SELECT written_at, sha256, operation_key, EXISTS (SELECT 1 FROM receiver_outbox AS sent"
-    " WHERE sent.operation_key = body.operation_key AND sent.queue_id = body.queue_id)"
+    " WHERE sent.operation_key = body.operation_key AND body.queue_id IN (sent.queue_id, ''))"
     " FROM receiver_bodies AS body FORCE INDEX (by_time) WHERE part = 0 AND queue_id IN ($queue_id, '')"
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"
 )
+"""The row of a step names the queue of the end that has sent it, even if the step's message names none."""
 PARTS: Final = sql("SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC")
 _PARTS: Final = "SELECT b.part, b.written_at FROM receiver_bodies AS b FORCE INDEX (PRIMARY)"
 _LOCK_THESE: Final = "WHERE b.sha256 = $sha256 AND b.part IN ($parts) FOR UPDATE SKIP LOCKED"
@@ -54,6 +56,7 @@ LOCK_PARTS: Final = replace(
     oceanbase_text=sql(f"{_PARTS} {_LOCK_THESE}").text,
 )
 REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
+DATE_BODY: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
 OLDEST_REVOCATION: Final = sql(
     "SELECT revoked_at FROM receiver_revocations WHERE queue_id IN ($queues) ORDER BY revoked_at LIMIT 1"
 )
@@ -78,18 +81,19 @@ class _Body(NamedTuple):
     in_outbox: bool
 
 
+async def can_run(client: OrbitClient, key: str) -> bool:
+    """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
+    page = await client.find_tasks(key)
+    return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)
+
+
 class Leftovers:
     """`commit` runs a transaction with an account that may delete.
 
     The methods raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
     """
 
-    def __init__(
-        self,
-        client: OrbitClient,
-        lane: Lane | LanePool,
-        commit: Callable[[Callable[[Transaction], Awaitable[int]]], Awaitable[int]],
-    ) -> None:
+    def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit) -> None:
         self._client = client
         self._commit = commit
         self._queue_id = client.credentials.queue_id
@@ -98,23 +102,32 @@ class Leftovers:
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
-        at, after = LONG_AGO, ""
+        async for body in self._bodies(LONG_AGO, before):
+            # A person's retry has the same reference, but no row in the outbox.
+            if not body.in_outbox and not await can_run(self._client, body.key):
+                await self._remove_body(body)
+
+    async def date_bodies(self) -> None:
+        """Let a message that was written before its task begin to age, once that task is in the outbox.
+
+        Until then, its time is far ahead; see `receiver.celery.large.beforehand`. Call this before rows leave there.
+        """
+        async for body in self._bodies(await self._outbox.now(), datetime.max):  # noqa: DTZ901 - the column has no zone
+            if body.in_outbox:
+                await paced(self._commit(partial(_date_body, body)))
+
+    async def _bodies(self, since: datetime, before: datetime) -> AsyncIterator[_Body]:
+        at, after = since, ""
         while rows := await if_migrated(self._rows.fetch(OLD_BODIES, at=at, after=after, before=before, most=PAGE)):
             for body in map(_Body._make, rows):
                 at, after = body.written_at, body.sha256
-                if not body.in_outbox and not await self._can_run(body.key):
-                    await self._remove_body(body)
+                yield body
 
     async def _remove_body(self, body: _Body) -> None:
         """A message can be too large for one transaction. Its first part goes last, because a pass finds it by that."""
         for parts in batches((part, size) for part, size in await self._rows.fetch(PARTS, sha256=body.sha256)):
             if not await paced(self._commit(partial(_delete_parts, body, parts))):
                 return
-
-    async def _can_run(self, key: str) -> bool:
-        """A person can retry a task that has not succeeded. The retry has the same reference, but no outbox row."""
-        page = await self._client.find_tasks(key)
-        return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)
 
     async def remove_revocations(self, before: datetime) -> None:
         """Remove the revocations from before this time, if all tasks that were sent within their reach have ended.
@@ -137,7 +150,8 @@ class Leftovers:
 
     async def _open_tasks(self) -> AsyncIterator[Entry]:
         """Yield the tasks without a result, in the order in which rows change their state, so that none slips by."""
-        for pages in (self._outbox.pages(State.REFUSED), self._outbox.pages(State.WAITING), self._outbox.unanswered()):
+        unsent = [self._outbox.pages(state) for state in (State.BLOCKED, State.REFUSED, State.WAITING)]
+        for pages in (*unsent, self._outbox.unanswered()):
             async for page in pages:
                 for task in page:
                     yield task
@@ -149,6 +163,11 @@ class Leftovers:
     async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
         while await paced(self._commit(delete)):
             pass
+
+
+async def _date_body(body: _Body, tx: Transaction) -> None:
+    if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
+        await tx.execute(DATE_BODY, {"sha256": body.sha256})
 
 
 async def _delete_parts(body: _Body, parts: list[int], tx: Transaction) -> int:

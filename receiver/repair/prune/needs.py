@@ -18,6 +18,7 @@ from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
 
 _TABLES: Final = ("receiver_inbox", "receiver_task_views", "receiver_quarantine", "receiver_outbox")
@@ -67,10 +68,7 @@ async def _of_database(lane: Lane) -> list[Lack]:
     if missing := [table for table, errno in errors.items() if errno == NO_SUCH_TABLE]:
         found.append(Lack(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
     if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
-        ((database, account),) = await fetch(_ACCOUNT)
-        database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
-        todo = f"as an administrator, run: GRANT DELETE ON {database}.* TO {user}@{host}"
-        found.append(Lack(f"the account lacks DELETE on {', '.join(denied)}", todo))
+        found.append(Lack(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
     if obstacle := await state.usable(lane):
         found.append(Lack(obstacle, "run `receiver migrate`, and let the account use the table"))
     indexes = dict(await fetch(event_sql.INDEXES))
@@ -79,6 +77,13 @@ async def _of_database(lane: Lane) -> list[Lack]:
         for name, create in _INDEXES.items()
         if name not in indexes
     ]
+
+
+async def advice_to_grant(lane: Lane | LanePool) -> str:
+    """Return how the account gets DELETE. Raises NotCommitted. Safe to cancel."""
+    ((database, account),) = await Rows(lane, {}, state.CALL_S).fetch(_ACCOUNT)
+    database, user, host = (f"`{name.replace('`', '``')}`" for name in (database, *account.rpartition("@")[::2]))
+    return f"as an administrator, run: GRANT DELETE ON {database}.* TO {user}@{host}"
 
 
 async def _error_of_delete(lane: Lane, table: str) -> int | None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _SELECT: Final = (
     "SELECT o.operation_key, o.queue_id, o.state, o.task_id, o.due_at FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
 )
-_THESE: Final = "WHERE o.operation_key IN ($keys) AND o.state IN ('submitted', 'discarded')"
+_THESE: Final = "WHERE o.operation_key IN ($keys) AND o.state IN ('submitted', 'discarded', 'blocked')"
 _ITS_INDEX_ENTRY: Final = (
     "STRAIGHT_JOIN receiver_outbox AS entry FORCE INDEX (by_state) ON entry.state = o.state"
     " AND entry.queue_id = o.queue_id AND entry.due_at = o.due_at AND entry.operation_key = o.operation_key"
@@ -45,7 +45,7 @@ SIZES: Final = sql(
 
 
 class Row(NamedTuple):
-    """A row that was submitted or discarded."""
+    """A row that was submitted or discarded, or that of a chord which is given up."""
 
     key: str
     queue_id: str

@@ -23,6 +23,7 @@ from receiver.inbox.access import Rows, again
 from receiver.inbox.body import Body, body_of, without_result
 from receiver.inbox.queries import SIZES
 from receiver.repair import RepairRefused
+from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.removal import batches
 from receiver.repair.prune.tasks import delete, describe, lock_removable
 
@@ -78,6 +79,7 @@ class Pruner:
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = Rows(self._lane, self._scope, _TIMES.statement_s, _TRIES)
+        self._awaited = Awaited(self._state, queue_id)
         self._progress = progress
         self._quarantine = False  # an older receiver has no table for refused events
 
@@ -157,6 +159,8 @@ class Pruner:
             if every:  # the view goes too, and has the whole result even if the event has lost it
                 events = await describe(self._rows, list(sizes), has_quarantine=self._quarantine)
                 sizes |= {one.event_id: one.size for one in events}
+                for one in await self._awaited.events(events):
+                    del sizes[one.event_id]
             for batch in batches(sizes.items()):
                 yield batch
             self._progress(len(rows))

@@ -3,6 +3,8 @@
 Orbit goes first, and the receiver's rows follow once Orbit no longer has the task. Until then, they are needed to
 recognise a delivery or a replay as a duplicate. Each step is a small transaction that can be repeated, so any number of
 workers can do this at once, and the next pass finishes an interrupted one.
+
+Celery's results expire by Celery's own setting, so they are also removed without a retention.
 """
 
 from __future__ import annotations
@@ -11,12 +13,13 @@ import asyncio
 import random
 import time
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import TABLE_DENIED, DatabaseError, NotCommitted
 from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
@@ -25,9 +28,13 @@ from receiver.inbox import event_sql, state
 from receiver.inbox.access import Rows
 from receiver.repair import RepairRefused
 from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune.awaited import Awaited
+from receiver.repair.prune.expiry import remove_expired
+from receiver.repair.prune.joins import Joins
 from receiver.repair.prune.leftovers import Leftovers
+from receiver.repair.prune.needs import advice_to_grant
 from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.sweep import Sweep, paced
+from receiver.repair.prune.sweep import Sweep, commit_fenced, paced
 from receiver.restore.loss import LossCheck
 
 if TYPE_CHECKING:
@@ -38,6 +45,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.inbox.retention import Retention
+    from receiver.repair.prune.sweep import Commit
     from receiver.settings import ConsumeSettings
 
 EVERY: Final = timedelta(minutes=5)
@@ -46,9 +54,20 @@ FIRST_WITHIN_S: Final = 5.0
 """The first pass comes soon, so that frequent restarts do not prevent it."""
 THOROUGH_EVERY_S: Final = 3600.0
 """Only a thorough pass looks at events that have waited for long, and at rows of the outbox without a result, because
-Orbit must be asked for each of them."""
+Orbit must be asked for each of them. Nor does another pass search the outbox for the tasks of broken chords."""
 
 _log: Final = get_logger(__name__)
+
+
+async def _failure_of(work: Awaitable[None]) -> str | None:
+    """Await a pass, and return why it has failed, or None."""
+    try:
+        await work
+    except (DatabaseError, OrbitError, RepairRefused) as error:
+        return str(error)
+    except Exception as error:  # noqa: BLE001 - tasks and deliveries must go on; its text could have data
+        return f"unexpected {type(error).__name__}"
+    return None
 
 
 class Remover:
@@ -70,25 +89,35 @@ class Remover:
         self._queue_id = settings.credentials.queue_id
         self._rows = Rows(lanes, settings.scope, state.CALL_S)
         self._check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
+        self._commit: Commit = partial(commit_fenced, lanes, check_fence)
         self._thorough_at = 0.0
+        self._keeps_all = True
 
-    async def run(self, retention: Retention) -> Never:
+    async def run(self, retention: Retention | None) -> Never:
         """Make passes until this is cancelled."""
-        every_s = min(EVERY, retention.finished).total_seconds()
+        every_s = min(EVERY, retention.finished if retention else EVERY).total_seconds()
         await asyncio.sleep(min(every_s, FIRST_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
-        last_reason = None
+        tasks_failed = results_failed = False
         while True:
-            reason = None
-            try:
-                await self.run_once(retention)
-            except (DatabaseError, OrbitError, RepairRefused) as error:
-                reason = str(error)
-            except Exception as error:  # noqa: BLE001 - tasks and deliveries must go on; its text could have data
-                reason = f"unexpected {type(error).__name__}"
-            if reason is not None and last_reason is None:
+            reason = await _failure_of(self.run_once(retention)) if retention else None
+            if reason is not None and not tasks_failed:
                 _log.warning("old tasks not removed", reason=reason)
-            last_reason = reason
+            tasks_failed = reason is not None
+            reason = await _failure_of(self.expire())
+            if reason is not None and not results_failed:
+                _log.warning("expired results not removed", reason=reason)
+            results_failed = reason is not None
             await asyncio.sleep(every_s * random.uniform(0.75, 1))  # noqa: S311
+
+    async def expire(self) -> None:
+        """Remove Celery's expired results. Raises RepairRefused and DatabaseError. Safe to cancel."""
+        try:
+            await remove_expired(self._lanes, self._commit)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            advice = await advice_to_grant(self._lanes)
+            raise RepairRefused(f"the account lacks DELETE on receiver_results; {advice}") from error
 
     async def run_once(self, retention: Retention) -> None:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
@@ -101,24 +130,39 @@ class Remover:
         request = RemoveTasks(
             finished_before=format_time(orbit_now - retention.finished),
             failed_before=format_time(orbit_now - retention.failed),
-            keep_keys=await self._keys_in_doubt(cutoffs),
+            keep_keys=await self._keys_to_keep(cutoffs),
         )
         in_orbit = await self._remove_in_orbit(request)
         sweep = Sweep(self._client, self._lanes, self._settings, cutoffs, self._check_fence)
         thorough = time.monotonic() >= self._thorough_at
+        joins = Joins(self._client, self._lanes, self._commit)
+        leftovers = Leftovers(self._client, self._lanes, self._commit)
+        await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
+        await leftovers.date_bodies()
         for name in self._names:
             await sweep.inbox(name, thorough=thorough)
             await sweep.quarantine(name)
         await sweep.given_up_in_outbox()
         if thorough:
             await sweep.unanswered_in_outbox()
+            await joins.remove_broken_chords(cutoffs.failed)
+            await joins.remove_rows_without_chords(cutoffs.failed)
             self._thorough_at = time.monotonic() + THOROUGH_EVERY_S
         if in_orbit or sweep.views:
             _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.views)
-        leftovers = Leftovers(self._client, self._lanes, sweep.commit)
         await leftovers.remove_control_messages()
         await leftovers.remove_bodies(cutoffs.finished)
         await leftovers.remove_revocations(cutoffs.failed)
+
+    async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
+        """Orbit also keeps the failures that hold other tasks, so that a person can retry them, if there is room."""
+        in_doubt = await self._keys_in_doubt(cutoffs)
+        room = KEEP_MAX - len(in_doubt)
+        holding = await Awaited(self._lanes, self._queue_id).holding(room + 1)
+        if len(holding) > room and self._keeps_all:
+            _log.warning("not all failed tasks are kept for the tasks that wait for them", kept=room)
+        self._keeps_all = len(holding) <= room
+        return (*in_doubt, *holding[:room])
 
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.

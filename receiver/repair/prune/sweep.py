@@ -7,7 +7,7 @@ import time
 from collections import defaultdict
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import UNSET
 
@@ -22,6 +22,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.quarantine.rows import State as EntryState
 from receiver.repair.prune import outbox, tasks
 from receiver.repair.prune import retention_sql as sql
+from receiver.repair.prune.awaited import Awaited
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.removal import BATCH, batches, originals_first, with_their_retries
 from receiver.restore.deliveries import events_in_orbit
@@ -52,6 +53,13 @@ LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in 
 T = TypeVar("T")
 
 
+class Commit(Protocol):
+    """Runs a transaction with an account that may delete."""
+
+    def __call__(self, work: Callable[[Transaction], Awaitable[T]], /) -> Awaitable[T]:
+        """Return what `work` has returned, after the COMMIT."""
+
+
 class _Stored(NamedTuple):
     accepted_at: datetime
     event_id: str
@@ -64,6 +72,19 @@ async def paced(step: Awaitable[T]) -> T:
     done = await step
     await asyncio.sleep((time.monotonic() - begun) / 2)
     return done
+
+
+async def commit_fenced(
+    lanes: LanePool, check_fence: Callable[[Transaction], Awaitable[None]], work: Callable[[Transaction], Awaitable[T]]
+) -> T:
+    """Run a transaction that fails while a backup is being loaded."""
+
+    async def fenced(tx: Transaction) -> T:
+        done = await work(tx)
+        await check_fence(tx)
+        return done
+
+    return await lanes.run_again(fenced, budget_s=state.CALL_S)
 
 
 async def _events_of(rows: Rows, task_id: str) -> list[str]:
@@ -87,7 +108,8 @@ class Sweep:
         self._queue_id = settings.credentials.queue_id
         self._in_orbit = partial(events_in_orbit, client, settings.subscription_id)
         self._cutoffs = cutoffs
-        self._check_fence = check_fence
+        self._commit: Commit = partial(commit_fenced, lanes, check_fence)
+        self._awaited = Awaited(lanes, self._queue_id)
         self._gone = Gone(client, lanes, settings.scope, settings.subscription_id)
         self._losses_noted = False
         self._outbox = Outbox(lanes, self._queue_id)
@@ -113,7 +135,7 @@ class Sweep:
             return
         held = await self._events_between(scope, since, cutoffs.finished)
         reached = format_time(min(held or cutoffs.finished, cutoffs.finished - OVERLAP))
-        await self.commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
+        await self._commit(partial(state.write, scope=scope, name=_POSITION, value=reached))
 
     async def _events_between(self, scope: Mapping[str, str], since: datetime, before: datetime) -> datetime | None:
         """Remove what was stored in this period. Return the time of the first event that is due, but must wait."""
@@ -169,13 +191,13 @@ class Sweep:
         """Remove these tasks, given with their events, each before its retries. Return those that are left."""
         retry_of = {task_id: one.retry_of for task_id, own in events.items() for one in own if one.retry_of}
         keys = {task_id: one.key for task_id, own in events.items() for one in own if one.key}
+        left = {one.task_id for one in await self._awaited.events([one for own in events.values() for one in own])}
         request_sizes = await outbox.sizes(rows, keys.values())
         sizes = (
             (task_id, sum(one.size for one in events[task_id]) + request_sizes[keys.get(task_id, "")])
             for task_id in originals_first(events, retry_of)
-            if task_id in events
+            if task_id in events and task_id not in left
         )
-        left: set[str] = set()
         for task_ids in batches(sizes):
             event_ids = sorted(one.event_id for task_id in task_ids for one in events[task_id])
             removed, staying = await self._change(
@@ -239,11 +261,14 @@ class Sweep:
         """Remove the outbox rows that a person has discarded. They count as failed."""
         before = self._cutoffs.failed
         async for page in self._outbox.pages(State.DISCARDED, before=before, queues=(self._queue_id, NO_QUEUE)):
-            for entries in await outbox.in_batches(self._rows, page):
-                await paced(self.commit(partial(outbox.remove, entries)))
+            for entries in await outbox.in_batches(self._rows, await self._awaited.without(page)):
+                await paced(self._commit(partial(outbox.remove, entries)))
 
     async def unanswered_in_outbox(self) -> None:
-        """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit."""
+        """Remove the outbox rows of removed tasks whose results were never stored, as after a discard in Orbit.
+
+        Such a row also goes if a task waits for it. That task would wait in silence, whereas a missing key is reported.
+        """
         async for page in self._outbox.unanswered(before=self._cutoffs.failed):
             removed = await removed_tasks(self._client, page, self._gone.removed_until)
             for entries in await outbox.in_batches(self._rows, removed):
@@ -268,14 +293,4 @@ class Sweep:
                 await state.note_pruned(tx, self._scope, settled_until(status))
             return done
 
-        return await self.commit(work)
-
-    async def commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run a transaction that fails while a backup is being loaded."""
-
-        async def fenced(tx: Transaction) -> T:
-            done = await work(tx)
-            await self._check_fence(tx)
-            return done
-
-        return await self._lanes.run_again(fenced, budget_s=state.CALL_S)
+        return await self._commit(work)

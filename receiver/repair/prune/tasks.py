@@ -13,6 +13,7 @@ from orbit.protocol.json.values import parse_any_time
 from receiver.inbox import event_sql, view_sql
 from receiver.inbox.access import sql
 from receiver.inbox.schema import TASK_OF_EVENT
+from receiver.outbox import successors
 from receiver.quarantine import rows as quarantine
 from receiver.repair.prune.removal import OldEvent, OldView, Removal, removable
 
@@ -25,7 +26,8 @@ if TYPE_CHECKING:
 
 _JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 _DESCRIBE: Final = sql(
-    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'), LENGTH(event)"
+    f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_JSON}, '$.key'), JSON_VALUE({_JSON}, '$.retry_of'),"
+    f" JSON_VALUE({_JSON}, '$.labels.{successors.LABEL}'), LENGTH(event)"
     " FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE $scope AND event_id IN ($event_ids)"
 )
 _VIEW_SIZES: Final = sql(
@@ -42,6 +44,7 @@ class _About(msgspec.Struct):
     task_id: str
     occurred_at: str
     key: str | None = None
+    labels: dict[str, str] | None = None
 
 
 _about: Final = msgspec.json.Decoder(_About)
@@ -54,7 +57,13 @@ class Described(NamedTuple):
     task_id: str
     key: str | None
     retry_of: str | None
+    resubmitted_key: str | None
     size: int
+
+    @property
+    def keys(self) -> set[str]:
+        """The keys whose rows in the outbox can name the event's task."""
+        return {key for key in (self.key, self.resubmitted_key) if key}
 
 
 class Locked(NamedTuple):
@@ -101,7 +110,7 @@ async def lock_removable(
     contested = {one for row in refused for one in row[2:]}
     events = []
     times: dict[str, datetime] = {}
-    keys: dict[str, str | None] = {}
+    keys: dict[str, tuple[str | None, ...]] = {}
     for event_id, text, applied in await tx.fetch(event_sql.LOCK, {**scope, "event_ids": event_ids}):
         try:
             about = _about.decode(text)
@@ -110,11 +119,11 @@ async def lock_removable(
             continue  # no receiver has written this
         if contested.isdisjoint({event_id, about.task_id}):
             events.append(OldEvent(event_id, about.task_id, bool(applied)))
-            keys[about.task_id] = about.key
+            keys[about.task_id] = about.key, (about.labels or {}).get(successors.LABEL)
     rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys)}) if keys else []
     removal = removable(events, {task_id: OldView(last, count, bool(old)) for task_id, last, count, old in rows})
     newest = max((times[one] for one in removal.events), default=None)
-    keys_of_views = [key for task_id in removal.views if (key := keys[task_id])]
+    keys_of_views = [key for task_id in removal.views for key in keys[task_id] if key]
     return Locked(removal, newest, keys_of_views, {one.event_id: one.task_id for one in events})
 
 

@@ -21,7 +21,7 @@ def variables(tmp_path, node, credentials, receiver):
     return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
 
 
-@pytest.mark.parametrize("state", ["waiting", "refused", "submitted"])
+@pytest.mark.parametrize("state", ["blocked", "waiting", "refused", "submitted"])
 async def test_a_revocation_stays_while_a_task_within_its_reach_is_open(variables, receiver, shop, monkeypatch, state):  # noqa: F811
     monkeypatch.setattr(leftovers, "PAGE", 1)
     for days in (1, 90, 110, 200, 201):

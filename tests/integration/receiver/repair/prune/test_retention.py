@@ -169,8 +169,7 @@ async def test_a_history_whose_row_the_application_has_locked_stays_until_the_ne
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
     monkeypatch.setattr(removal, "BATCH", 1)
     await site.run(a="ok", known="fail", z="ok")
-    failed = await site.task_id("known")
-    retry = await site.retry(failed, "ok")
+    retry = await site.retry(await site.task_id("known"), "ok")
 
     application = await asyncio.to_thread(engine_of(receiver.dsns.run).connect)
     try:
@@ -178,7 +177,8 @@ async def test_a_history_whose_row_the_application_has_locked_stays_until_the_ne
         await site.remove(ONLY_FAILED)
     finally:
         await asyncio.to_thread(application.close)
-    assert (await site.keys(), await site.views()) == (everywhere("known") | {"orbit": set()}, {failed, retry})
+    # The row names the retry, and a failure may go before that.
+    assert (await site.keys(), await site.views()) == (everywhere("known") | {"orbit": set()}, {retry})
 
     await site.remove(ONLY_FAILED)
     assert await site.keys() == everywhere()

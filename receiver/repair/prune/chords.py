@@ -1,0 +1,121 @@
+"""Find the chords to which a task can still report, now or after a person's repair.
+
+A join only knows the members that have ended. But a task that leads to a member's end has the id of the chord's group
+in its message: as a member, as an earlier step of one, or as the callback of an inner chord. And it has a row in the
+outbox for as long as it can run or be retried. So the messages of all rows without a success are searched for that id.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64decode
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit.protocol.celery import PAYLOAD_VERSION
+from receiver.inbox.access import sql
+from receiver.inbox.event_sql import NOW
+from receiver.outbox.outcome import State
+from receiver.repair.prune.removal import batches
+from receiver.repair.prune.sweep import paced
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+
+    from receiver.inbox.access import Rows
+
+PAGE: Final = 1000
+SENDING: Final = timedelta(days=1)
+"""A message that cannot be searched counts for a chord unless it was sent this long after the chord's last change."""
+
+_SEARCHABLE_TYPES: Final = frozenset(
+    {"application/json", "application/x-python-serialize", "application/x-msgpack", "application/x-yaml"}
+)
+_SEARCHABLE_ID: Final = re.compile(r"[\w.:-]+")
+"""No serializer escapes these characters."""
+
+ROWS: Final = sql(
+    "SELECT o.operation_key, o.request_bytes, o.state <> 'discarded' AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
+    " AS v FORCE INDEX (PRIMARY) WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id"
+    " AND v.state = 'SUCCEEDED' AND v.updated_at < $begun) FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"
+)
+"""A task that succeeds during the search still counts, because the search may have passed the row of its next step."""
+REQUESTS: Final = sql(
+    "SELECT operation_key, state, LEFT(CAST(request AS BINARY), request_bytes) FROM receiver_outbox"
+    " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
+)
+PARTS: Final = sql("SELECT content FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part")
+
+
+class Chord(NamedTuple):
+    """A chord that is not complete. `key` is that of its own blocked row."""
+
+    group_id: str
+    key: str | None
+    changed_at: datetime
+
+
+class Searched(NamedTuple):
+    """The `text` of a message. It has all that the message says if it `is_whole`, unlike a compressed one."""
+
+    text: bytes
+    is_whole: bool
+    sent_at: datetime
+
+    def may_lead_to(self, chord: Chord, *, is_blocked: bool) -> bool:
+        """A blocked row only counts by its text. Otherwise, two failed chords could keep each other for ever."""
+        if chord.group_id.encode() in self.text:
+            return True
+        is_certain = self.is_whole and _SEARCHABLE_ID.fullmatch(chord.group_id) is not None
+        return not (is_certain or is_blocked) and self.sent_at <= chord.changed_at + SENDING
+
+
+def searched(message: Mapping[str, Any]) -> Searched:
+    """Decode a stored message of Celery as far as that runs no code. No I/O. Raises what a malformed one leads to."""
+    text, types = json.dumps(message).encode(), []
+    if message.get("content-type"):
+        types.append(message["content-type"])
+        text += b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else b""
+    if callback := message.get("end", {}).get("callback"):
+        types.append(callback["type"])
+        text += b64decode(callback["value"])
+    is_whole = _SEARCHABLE_TYPES.issuperset(types) and not message["headers"].get("compression")
+    return Searched(text, is_whole, datetime.fromtimestamp(message.get("sent_at", 0), UTC).replace(tzinfo=None))
+
+
+async def beyond_repair(rows: Rows, names: Sequence[str], chords: Iterable[Chord]) -> set[Chord]:
+    """Return the chords that no task leads to. `names` are those of the views. Raises NotCommitted. Safe to cancel."""
+    left = set(chords)
+    if not left:
+        return left
+    async for key, state, request in _without_success(rows, names):
+        if (message := await _message_in(rows, request)) is not None:
+            is_blocked = state == State.BLOCKED
+            left = {one for one in left if one.key == key or not message.may_lead_to(one, is_blocked=is_blocked)}
+        if not left:
+            break
+    return left
+
+
+async def _without_success(rows: Rows, names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
+    ((begun,),) = await rows.fetch(NOW)
+    async for page in rows.pages(ROWS, PAGE, names=list(names), begun=begun):
+        for keys in batches((key, size) for key, size, counts in page if counts):
+            for row in await paced(rows.fetch(REQUESTS, keys=keys)):
+                yield row
+
+
+async def _message_in(rows: Rows, request: bytes) -> Searched | None:
+    """Return None for a task that is not Celery's, or that no worker could read either."""
+    try:
+        task = json.loads(request)
+        if task.get("payload_version") != PAYLOAD_VERSION:
+            return None
+        message = task["payload"]
+        if "stored" in message and (parts := await rows.fetch(PARTS, sha256=str(message["stored"]["sha256"]))):
+            message = json.loads("".join(part for (part,) in parts))
+        return searched(message)
+    except (ValueError, LookupError, TypeError, AttributeError, OverflowError):
+        return None
