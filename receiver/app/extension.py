@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 
+class StartRefused(Exception):
+    """A worker must not take tasks now. The message says why, and what to do. A later start may succeed."""
+
+
 class WorkOptions(NamedTuple):
     """The options of `receiver work` that win over a framework's own settings. None means that one was not given."""
 
@@ -33,6 +37,9 @@ class Companion(Protocol):
 
     waits_for_tasks: bool
     """Whether a drain lasts until the running tasks end, unless the command limits it."""
+
+    async def check_start(self, lanes: LanePool) -> None:
+        """Raise StartRefused or DatabaseError if the worker must not start. Safe to cancel."""
 
     def serving(
         self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool

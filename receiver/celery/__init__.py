@@ -34,6 +34,7 @@ collecting     collects what follows from a task's end, with that backend
 packing        makes such an end fit into a result
 reporting      puts it into the task's report
 chords         writes a chord as a join, and sends or fails its callback
+preflight      checks the tables and the other workers before a worker with that backend starts
 worker         follows the settings of Celery's worker, and sends its signals
 bootsteps      runs the application's own steps of that worker and of its consumer
 children       makes a child process look like one of Celery's pool

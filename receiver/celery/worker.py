@@ -28,7 +28,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import bootsteps, children, counting, printing, transactional
+from receiver.celery import backend, bootsteps, children, counting, preflight, printing, transactional
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control.listener import Listener
 from receiver.celery.control.node import Node
@@ -147,6 +147,12 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     def _in_child(self, slot: int) -> Iterator[None]:
         with children.as_pool_process(self.app, self.hostname, slot), self._redirected():
             yield
+
+    async def check_start(self, lanes: LanePool) -> None:
+        """Raise StartRefused or DatabaseError if our result backend cannot work. Safe to cancel."""
+        if backend.is_used_by(self.app):
+            await preflight.check_tables(lanes)
+            await preflight.check_peers(self.app)
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:

@@ -14,6 +14,7 @@ from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import HTTPError, InvalidResponse, OrbitError, SessionRefused, TransportError
 from orbit.terminal.lines import printable
+from receiver.app.extension import StartRefused
 from receiver.django.installed import alias, is_running
 from receiver.embedded.child import EmbeddedFailed
 from receiver.inbox.queries import TooLarge
@@ -33,6 +34,7 @@ _EXPECTED: Final = (
     RepairRefused,
     BindingRefused,
     DatabaseRefused,
+    StartRefused,
     SettingsError,
     CannotListen,
     TooLarge,

@@ -172,11 +172,16 @@ async def _work(
         nonlocal settings
         settings = await reach_orbit(partial(subscribed, app, settings))
 
+    async def prepare(monitor: Monitor) -> None:
+        for companion in companions:
+            await companion.check_start(monitor.lanes)
+        await reach_orbit(partial(declare_schedules, app, settings), has_answered=True)
+
     @asynccontextmanager
     async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
         # Only now, so that a process with wrong settings neither changes a schedule nor takes a task.
         nonlocal began
-        if not await shutdown.unless(reach_orbit(partial(declare_schedules, app, settings), has_answered=True)):
+        if not await shutdown.unless(prepare(monitor)):
             yield
             return
         began = True

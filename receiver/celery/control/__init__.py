@@ -7,4 +7,5 @@ client     sends a command, and collects its replies
 database   the client's own connection
 listener   lets a worker poll for commands, and writes its replies
 node       executes a command with Celery's handlers
+peers      asks the running workers for their tasks, release and result backend
 """

@@ -14,7 +14,8 @@ from kombu.exceptions import EncodeError
 from kombu.utils import json
 
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.celery import counting, revoking
+from receiver.celery import backend, counting, revoking
+from receiver.celery.control import peers
 from receiver.celery.control.refused import check_offered
 from receiver.celery.control.replies import reply_message
 from receiver.celery.control.table import text_of
@@ -74,8 +75,13 @@ class Node(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         check_offered(method)
         if method in revoking.METHODS:
             return nok("a revocation is written by its sender")
+        if peers.is_question(method, arguments):
+            return peers.answer(self._celery, has_backend=backend.is_used_by(self._celery))
         if method == counting.COMMAND:
             return ok(self._count_waiting(arguments["queue"]))
+        return self._handle_celerys(method, arguments)
+
+    def _handle_celerys(self, method: str, arguments: dict[str, Any]) -> object:
         # Celery's handlers for these would look in this process, which does not have the requests of its children.
         if method in {"active", "dump_active"}:
             return self._active(safe=bool(arguments.get("safe")))

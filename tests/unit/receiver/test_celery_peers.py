@@ -1,0 +1,24 @@
+"""What a starting worker concludes from the replies of the others."""
+
+from celery import Celery
+
+from receiver.celery.control import peers
+
+
+def test_only_workers_with_one_of_our_tasks_and_without_our_backend_count():
+    app = Celery(set_as_current=False)
+
+    @app.task(name="shop.mail", shared=False)
+    def mail():
+        pass
+
+    replies = [
+        {"old": ["shop.mail", "shop.removed"]},
+        {"old, of another application": ["blog.mail"]},
+        {"with Redis": peers.answer(app, has_backend=False)},
+        {"with Redis, of another application": {"tasks": ["blog.mail"], "has_backend": False, "later": 1}},
+        {"like us": peers.answer(app, has_backend=True)},
+        {"like us": ["blog.mail"]},  # workers on one host can have the same name
+        {"broken": {"error": "KeyError()"}},
+    ]
+    assert peers.peers_in(replies, {"shop.mail"}) == (["old"], ["with Redis"])
