@@ -100,7 +100,7 @@ class Flows:
         return make_event(key if state == "SUCCEEDED" else None, state=state, key=key, **members)
 
     async def store(self, event, *, lane=None, handler=app):
-        on_result = Handler(handler, reader=DEFAULT_NAME)
+        on_result = handler if isinstance(handler, Handler) else Handler(handler, reader=DEFAULT_NAME)
         store = Store(lane or self.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=on_result)
         return await store.apply(event, budget_s=DEADLINE_S)
 

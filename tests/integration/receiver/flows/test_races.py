@@ -13,9 +13,11 @@ from orbit.protocol.json.values import new_id
 from receiver import App
 from receiver.flows.decision import failure_key
 from receiver.flows.end import Chord, End, Member, result_with, step_of
+from receiver.handler.mistakes import Mistakes
 from receiver.outbox.request import row_of
 from receiver.outbox.revocations import target
 from receiver.outbox.revoked import Lookup, Revoked
+from receiver.restore.handler import ReplayHandler
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.joins import HELD, RELEASED, WAITS, flows, step, task  # noqa: F401
@@ -159,6 +161,27 @@ async def test_a_retry_counts_although_a_replay_brings_the_failure_later(flows):
     await flows.store(failure)
     await flows.check()
     assert (await flows.state("last"), (await flows.result("a")).state) == (WAITS, "SUCCEEDED")
+
+
+@pytest.mark.parametrize(("is_replayed", "state"), [(True, "refused"), (False, "waiting")])
+async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_is_replayed(flows, is_replayed, state):
+    def derive(tx, _):
+        tx.execute(member := step.statement())
+        tx.execute(last := step.statement(after=[member.key]))
+        keys.extend([str(member.key), str(last.key)])
+
+    keys, deriving, first = [], App(), make_event(handler="parent")
+    deriving.on("parent")(derive)
+    deriving.ignore(step.name)
+    handler = ReplayHandler(deriving, Mistakes(), "reader")
+    handler.expect([first], {first.event_id})
+    await flows.store(first, handler=handler)
+    await flows.check()
+    assert [await flows.state(key) for key in keys] == [("refused", None), WAITS]
+    second = await flows.event(keys[0])
+    handler.expect([second], {second.event_id} if is_replayed else ())
+    await flows.store(second, handler=handler)
+    assert await flows.state(keys[1]) == (state, "released")
 
 
 async def test_results_that_begin_each_others_chords_do_not_deadlock(flows):

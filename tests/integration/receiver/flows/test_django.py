@@ -1,0 +1,12 @@
+"""The option `after` in a Django project."""
+# ruff: noqa: F811 - fixtures
+
+import pytest
+
+from tests.integration.receiver.test_django_tasks import SITE, dsn, manage, site  # noqa: F401
+
+
+@pytest.mark.long
+async def test_the_sites_own_tests_pass(site):
+    _, report = await manage("test", f"{SITE}.jobs.checks_of_after", variables=site)
+    assert "Ran 3 tests" in report
