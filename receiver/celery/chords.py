@@ -12,12 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from celery import signature, states
+from celery.app.task import Context
 from celery.exceptions import BackendError, ChordError
 from celery.result import ResultSet
 from celery.utils.log import get_logger
 from kombu.exceptions import DecodeError, OperationalError
 
-from receiver.celery import alone, first_sent, steps, values, writing
+from receiver.celery import alone, first_sent, steps, unlock, values, writing
 from receiver.celery.messages import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.transactional import is_transactional
 from receiver.flows import chords, results
@@ -54,8 +55,10 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         "chord": chord,
         "key": key,
         "callback": values.form_of(callback, values.serializer_of(celery, callback)),
-        # A generator must not be used up here. As with Redis, the groups among its members then lose their shape.
-        "shape": _shape_of(members) if isinstance(members, list | tuple) and not _is_lazy(members) else None,
+        # Celery wraps a generator in a subclass of list, which must not be used up here. As with Redis, the groups
+        # among its members then lose their shape.
+        "shape": _shape_of(members) if type(members) is list else None,
+        "request": unlock.request_for(celery, group_id, callback),
     }
     about = {"headers": {"task": callback.name, "id": callback_id}, **first_sent.members_for(headers, step_id)}
     task = for_any_worker(about, end, key)
@@ -65,10 +68,6 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         return partial(collector.set_size, chord)
     writing.write_row(chords.blocked(row), [*parts, chords.begin(chord, row)], joins=joins)
     return lambda size: writing.write_row(None, [chords.set_size(chord, size)], joins=joins)
-
-
-def _is_lazy(members: object) -> bool:
-    return hasattr(members, "fully_consumed")
 
 
 def _shape_of(members: Sequence[Any]) -> list[Any] | None:
@@ -90,25 +89,43 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 
 def finish(celery: Any, message: Message, collector: Collector, key: str) -> None:
     """Run a chord's task, which has this key. Under another key than its own, it is the notice of a failure."""
-    end, backend = message["end"], celery.backend
+    end = message["end"]
     callback = signature(values.decode(end["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE, "chord": callback}
-    members = _members(end["chord"])
     collector.has_ended = True
     with (
         steps.following(request, (), lineage=key, task_id=collector.task_id),
         first_sent.passing_on(message, None, request, frozenset(steps.ids_in(callback))),
     ):
-        try:
-            if key == end["key"]:
-                collector.closed.append(end["chord"])
-                _send(backend, callback, [one for one, state in members if state == SUCCEEDED], end["shape"])
-            elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
-                raise _failure_of(backend, failed)
-        except ChordError as error:
-            _log.exception("Chord %r raised: %r", end["chord"], error)
-            collector.never_sent = frozenset(steps.ids_in(callback))
-            backend.chord_error_from_stack(callback, error)
+        work = partial(_send_or_fail, celery.backend, end, callback, collector, key)
+        unlock.trace(celery, end["request"], (end["chord"], callback), work)
+
+
+def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, collector: Collector, key: str) -> None:
+    members = _members(end["chord"])
+    try:
+        if key == end["key"]:
+            collector.closed.append(end["chord"])
+            _send(backend, callback, [one for one, state in members if state == SUCCEEDED], end["shape"])
+        elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
+            raise _failure_of(backend, failed)
+    except ChordError as error:
+        _log.exception("Chord %r raised: %r", end["chord"], error)
+        collector.never_sent = frozenset(steps.ids_in(callback))
+        backend.chord_error_from_stack(callback, error)
+        _fail_outer_chord(backend, callback, collector, error)
+
+
+def _fail_outer_chord(backend: Backend, callback: Any, collector: Collector, error: ChordError) -> None:
+    """Count a failed callback in the chord whose member it is.
+
+    Celery only stores its state. A backend that polls finds that, but with Redis, the outer chord waits for ever.
+    """
+    for options in steps.options_in(callback):
+        if options.get("chord") and stored_id(options["task_id"]) in collector.states:
+            member = Context(id=options["task_id"], group=options.get("group_id"))
+            member.group_index = options.get("group_index")
+            backend.on_chord_part_return(member, states.FAILURE, error)
 
 
 def _members(chord: str) -> list[tuple[str, str]]:
@@ -132,10 +149,10 @@ def _send(backend: Backend, callback: Any, members: list[str], shape: list[Any] 
     except (BackendError, DecodeError) as error:
         raise ChordError(f"Join error: {error!r}") from error
     last = metas.get(members[-1], {}) if members else {}
-    # Other backends send the callback from the member that ends last, which so becomes its parent.
-    lineage = {"parent_id": last.get("task_id"), "root_id": callback.options.get("root_id") or last.get("root_id")}
     try:
-        callback.apply_async((arguments,), **{name: one for name, one in lineage.items() if one})
+        # Redis sends the callback from the member that ends last, which so becomes its parent.
+        with unlock.on_behalf_of(backend.app, last.get("task_id"), last.get("root_id")):
+            callback.delay(arguments)
     except OperationalError:
         raise
     except Exception as error:

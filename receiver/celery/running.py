@@ -11,12 +11,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from billiard.einfo import ExceptionInfo
-from celery import signals, states
+from celery import group, signals, states
 from celery.app import trace
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
-from celery.local import Proxy
 from celery.utils.imports import symbol_by_name
 from celery.utils.nodenames import default_nodename
 from celery.worker.state import revoked
@@ -30,6 +29,7 @@ from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import TASK_RAISED, DeclaredFailure
 from receiver.celery import collecting, envelope, failures, first_sent, large, quiet, steps, values
 from receiver.celery.messages import MAPS, Message, received, submission
+from receiver.celery.stand_in import StandIn
 from receiver.celery.writing import holding_successors, rows_of, write
 from receiver.flows.results import stored_id
 from receiver.inbox.attempts import Retrying
@@ -231,8 +231,12 @@ class Run:
         task, request = self._task, self._task.request
         priority = request.delivery_info.get("priority") if task.app.conf.task_inherit_parent_priority else None
         options = {"parent_id": request.id, "root_id": request.root_id or request.id, "priority": priority}
-        for link in request.callbacks or ():
-            task.app.signature(link).apply_async((value,), **options)
+        links = [task.app.signature(one) for one in request.callbacks or ()]
+        if len(links) > 1:  # the tracer sends those that are no groups as one more group
+            others = [one for one in links if not isinstance(one, group)]
+            links = [one for one in links if isinstance(one, group)] + ([group(others, app=task.app)] if others else [])
+        for link in links:
+            link.apply_async((value,), **options)
         if request.chain:
             task.app.signature(request.chain[-1]).apply_async((value,), chain=request.chain[:-1], **options)
         task.backend.mark_as_done(request.id, value, request, self._stores)
@@ -315,7 +319,7 @@ class Run:
         return self._stores or any(self._context.get(one) for one in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
-        task = _StandIn(self._task, function)
+        task = StandIn(self._task, function)
         trace.build_tracer(task.name, task, hostname=Run.hostname, app=task.app, eager=eager, propagate=propagate)(
             *self._arguments
         )
@@ -339,19 +343,3 @@ def _raise(error: Exception, /, *_: object, **__: object) -> NoReturn:
 
 class _Ended(BaseException):
     """Leaves the tracer with a body's value and exception, before it can tell anybody."""
-
-
-class _StandIn(Proxy):  # type: ignore[misc]  # - Celery ships no types
-    """A task with another body. Signals take a Proxy for its task."""
-
-    __slots__ = ("run",)
-
-    def __init__(self, task: Any, function: Callable[..., object]) -> None:
-        super().__init__(lambda: task)
-        object.__setattr__(self, "run", function)
-
-    def __call__(self, /, *args: object, **kwargs: object) -> object:
-        return self.run(*args, **kwargs)
-
-    def before_start(self, *_: object) -> None:
-        """Do nothing, because this belongs to the body."""

@@ -77,17 +77,14 @@ def foretell(request: Mapping[str, Any], args: object, lineage: str) -> frozense
 
 
 def name_all(celery: Any, request: dict[str, Any]) -> None:
-    """Give ids to the steps that `foretell` leaves without, so that all are recognised when the tracer sends them.
+    """Give ids to the links that `foretell` leaves without, so that all are recognised when the tracer sends them.
 
     They are random, so this is only for a task whose steps commit together, with its end.
     """
-    for kind in ("chain", *_LINKS):
-        for number, step in enumerate(request.get(kind) or ()):
-            if step.get("subtask_type") == "chunks":
-                request[kind][number] = frozen = celery.signature(step).group()
-                frozen.freeze()
-            elif kind != "chain" and not _is_plain(step) and not _has_plain_members(step):
-                request[kind][number] = frozen = celery.signature(step)
+    for kind in _LINKS:
+        for number, link in enumerate(request.get(kind) or ()):
+            if not _is_plain(link) and not _has_plain_members(link):
+                request[kind][number] = frozen = celery.signature(link)
                 frozen.freeze()
 
 
@@ -99,14 +96,19 @@ def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool
 
 def ids_in(value: object) -> Iterator[str]:
     """Yield the ids of all signatures in a value, each before those that it contains."""
+    return (options["task_id"] for options in options_in(value))
+
+
+def options_in(value: object) -> Iterator[Mapping[str, Any]]:
+    """Like `ids_in`, but yield the options of these signatures."""
     if isinstance(value, dict):
         options = value.get("options")
         if isinstance(options, dict) and isinstance(options.get("task_id"), str):
-            yield options["task_id"]
+            yield options
         value = list(value.values())
     if isinstance(value, list | tuple):
         for one in value:
-            yield from ids_in(one)
+            yield from options_in(one)
 
 
 def _give_ids(signature: Any, place: str) -> None:

@@ -1,0 +1,25 @@
+"""Let Celery's tracer run another function in the place of a task's own, with that task's signals and hooks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from celery.local import Proxy
+
+
+class StandIn(Proxy):  # type: ignore[misc]  # - Celery ships no types
+    """A task with another body. Signals take a Proxy for its task."""
+
+    __slots__ = ("run",)
+
+    def __init__(self, task: Any, function: Callable[..., object]) -> None:
+        super().__init__(lambda: task)
+        object.__setattr__(self, "run", function)
+
+    def __call__(self, /, *args: object, **kwargs: object) -> object:
+        """Call the function instead of the task."""
+        return self.run(*args, **kwargs)
+
+    def before_start(self, *_: object) -> None:
+        """Do nothing, because this belongs to the body."""
