@@ -50,7 +50,8 @@ def main():
         app.AsyncResult("creates the backend's tables before several processes try it").ready()
         chapters, queues = ["with_django"], {"main": "celery"}
     else:
-        chapters = ["workers", "revoking", "inspecting", "routing", "tasks", "calling", "canvas"]  # the slowest first
+        # The slowest are first.
+        chapters = ["workers", "revoking", "inspecting", "routing", "tasks", "calling", "canvas", "flows"]
         queues = {"main": "celery,archive", "other": "images,videos,feeds", "rough": "rough"}
     for chapter in chapters:
         import_module(f"tests.support.celery_compared.scenarios.{chapter}")

@@ -1,4 +1,4 @@
-"""The application without Django. Its systems differ only in the broker."""
+"""The application without Django. Its systems differ only in the broker and the result backend."""
 
 import json
 import os
@@ -6,7 +6,7 @@ import os
 from celery import Celery
 from kombu import Exchange, Queue
 
-from tests.support.celery_compared.broker import BROKER
+from tests.support.celery_compared.broker import BROKER, OUR_BACKEND
 from tests.support.celery_compared.option import Option
 from tests.support.celery_compared.probes import Probe, ProbeOfConsumer
 
@@ -17,11 +17,12 @@ def route_by_argument(name, args, kwargs, options, task=None, **_):
     return {"queue": "images"} if name == "where" and args == ("a picture",) else None
 
 
-app = Celery("compared", include=["tests.support.celery_compared.tasks", "tests.support.celery_compared.hooks"])
+app = Celery("compared", include=[f"tests.support.celery_compared.{one}" for one in ("tasks", "flow_tasks", "hooks")])
 app.conf.update(
     BROKER,
-    result_backend=os.environ["COMPARED_REDIS"],
+    result_backend=OUR_BACKEND or os.environ["COMPARED_REDIS"],
     result_extended=True,
+    task_inherit_parent_priority=True,
     accept_content=["json", "pickle"],
     result_accept_content=["json"],
     worker_concurrency=4,

@@ -1,8 +1,8 @@
-"""Give the tasks `exactly_once`, in the system `once`."""
+"""Give the tasks `exactly_once`, in the systems with `once`."""
 
 from tests.support.celery_compared.broker import SYSTEM
 
-IS_ON = SYSTEM == "once"
+IS_ON = "once" in SYSTEM
 WITHOUT = {
     # A body runs in the main process, so these would end the worker.
     *("crashes", "crashes_late", "crashes_requeued", "crashes_retried", "exits"),

@@ -46,12 +46,15 @@ def running_redis(folder):
 
 
 class Systems:
-    """Runs the `chosen` scenarios, or all if that is None, once on each system that a test asks for.
+    """Runs scenarios once on each system that a test asks for: those that `chosen` has for it, or all for None.
+
+    A system's name consists of these words, as in `separate_backend_once`:
 
     redis     `celery worker`
     separate  `receiver work` with a separate Orbit
     embedded  `receiver work` with an embedded Orbit
-    once      as `separate`, and the tasks have `exactly_once`
+    backend   the result backend is ours, and not Redis or Celery's one for SQLAlchemy
+    once      the tasks have `exactly_once`
     """
 
     def __init__(self, folder, mysql, redis, orbit, chosen):
@@ -72,8 +75,9 @@ class Systems:
         return plain.result() | django.result()
 
     async def _run(self, system, with_django):
-        names = [name for name in self._chosen or () if name.startswith("django_") == with_django]
-        if self._chosen is not None and not names:
+        chosen = self._chosen[system]
+        names = [name for name in chosen or () if name.startswith("django_") == with_django]
+        if chosen is not None and not names:
             return {}
         folder = self._folder / f"{system}-{'django' if with_django else 'plain'}"
         folder.mkdir()
@@ -86,7 +90,7 @@ class Systems:
             "PATH": os.environ["PATH"],
             "C_FORCE_ROOT": "1",  # Celery refuses pickle as root, which a build service may be.
         }
-        if system in {"separate", "once"}:
+        if system.startswith("separate"):
             credentials = await fresh_credentials(self._platform_dsn)
             variables |= receiver_variables(
                 folder, url=self._node.base_url, credentials=credentials, dsn=database.admin
@@ -101,7 +105,7 @@ class Systems:
     async def _install(self, system, database):
         """Create the tables, and return the account of senders and workers."""
         assert await init(database.admin) == 0
-        if system != "embedded":
+        if system.startswith("separate"):
             return await asyncio.to_thread(self._mysql.create_account, database, RECEIVER_RUN_PRIVILEGES)
         await asyncio.to_thread(install, {"PATH": os.environ["PATH"], "ORBIT_RECEIVER_DSN": database.admin.render()})
         return database.admin

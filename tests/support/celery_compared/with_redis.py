@@ -3,6 +3,8 @@
 `<name>` stands for the id of the task with that name.
 """
 
+from tests.support.celery_compared.flows_with_redis import FLOWS
+
 REVOKED = "raises TaskRevokedError"
 
 WITH_REDIS = {
@@ -323,6 +325,7 @@ WITH_REDIS = {
     "replace_by_a_chain_within_a_chain": {"got": 106, "rows": ["1 + 2", "6 + 100"]},
     "replace_by_a_chord": {"got": 9, "rows": ["1 + 3", "1 + 4", "total of [4, 5]"]},
     "stamps": {"stamps": {"batch": "b-7"}, "stamped_headers": ["batch"], "rows": ["1 + 1"]},
+    **FLOWS,
     # Django
     "django_delay": {"got": "plain", "atomic": False, "rows": ["plain"]},
     "django_delay_and_commit": {"got": "by the task", "rows": ["by the sender", "by the task"]},

@@ -1,5 +1,7 @@
 """The same application under `celery worker` with Redis, and under `receiver work` with either kind of Orbit.
 
+`receiver work` has the same result backend as `celery worker`, or ours; `Systems` explains the names of the systems.
+
 The scenarios are in `tests/support/celery_compared/scenarios/`. Each observes what its sender gets, and for every task
 that it causes, the signals and hooks in their order, the state in the result backend, and the rows in MySQL. All of
 that must agree, except for `DIFFERENCES`. The logs of all processes stay in pytest's temporary folder.
@@ -7,10 +9,12 @@ that must agree, except for `DIFFERENCES`. The logs of all processes stay in pyt
 Only the scenarios and systems of the selected tests run, so `-k "revoke and embedded"` is much quicker than the file.
 """
 
+from collections import defaultdict
 from unittest.mock import ANY
 
 import pytest
 
+from tests.support.celery_compared.flows_with_redis import FLOWS
 from tests.support.celery_compared.systems import RUN_S, Systems, running_redis
 from tests.support.celery_compared.with_redis import REVOKED, WITH_REDIS
 
@@ -141,6 +145,12 @@ DIFFERENCES = {
     "hard_time_limit_with_blocked_signals": {"deaf()": at_hard_limit(began())},
 }
 
+# What our result backend changes besides.
+WITH_OUR_BACKEND = {
+    # With Redis, the outer chord waits for ever. Celery's backends that poll fail it too.
+    "flow_failure_in_an_inner_chord": {"outer": ("PENDING", "FAILURE")},
+}
+
 
 class Saying(str):
     """Equal to each text that contains it."""
@@ -169,6 +179,36 @@ WITH_THE_OPTION = {
     # If the body has shared its transaction, it is tried alone, and this task only rejects once.
     "reject": {"got": ANY},
 }
+# Our backend stores the state with the body, which knows its children.
+WITH_THE_OPTION_AND_OUR_BACKEND = {
+    name: changes for name, changes in WITH_THE_OPTION.items() if name not in {"task_sends_a_task", "group_from_a_task"}
+}
+
+# These take long, mostly to start a worker of their own, and no result backend has a part in what they show.
+ABOUT_THE_WORKER = {
+    *("signals_and_warm_shutdown", "probes_of_a_bootstep_and_of_the_heartbeat", "what_hooks_find_in_the_worker"),
+    *("max_tasks_per_child", "options_of_celery_worker", "option_for_beat", "time_limit_as_text", "beat"),
+    *("event_loop_made_at_import", "program_outlasts_the_recycling", "logs_are_whole", "message_count"),
+    *("rate_limit_is_never_exceeded", "rate_limit_holds_no_slot", "revoke_a_line_of_tasks_with_a_rate_limit"),
+    *("priorities", "queues_take_turns", "priorities_between_queues"),
+    *(name for name in WITH_REDIS if "inspect_" in name),
+}
+
+
+def left_out_of(system):
+    """The flows are about the result backend, so without ours, one system is enough for them."""
+    if "backend" in system:
+        return ABOUT_THE_WORKER
+    return () if system == "separate" else FLOWS
+
+
+def cases(*systems):
+    """Pair each system with its scenarios."""
+    return [(system, name) for system in systems for name in WITH_REDIS if name not in left_out_of(system)]
+
+
+def reference_of(system):
+    return system.removesuffix("_once") if system.endswith("_once") else "redis"
 
 
 @pytest.fixture(scope="module")
@@ -179,11 +219,14 @@ def redis(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def chosen(request):
-    """The scenarios of the selected tests, or None if one of these is about all."""
+    """For each system, the scenarios of the selected tests, or None if one of these is about all."""
     tests = [item for item in request.session.items if item.path == request.path]
-    if all("name" in test.fixturenames for test in tests):
-        return {test.callspec.params["name"] for test in tests}
-    return None
+    names = defaultdict(set)
+    for case in (test.callspec.params for test in tests if "name" in test.fixturenames):
+        system = case.get("system", "redis")
+        for one in (system, reference_of(system)):
+            names[one].add(case["name"])
+    return names if all("name" in test.fixturenames for test in tests) else names | {"redis": None}
 
 
 @pytest.fixture(scope="module")
@@ -202,7 +245,8 @@ def steady(name, observation):
 
 
 async def test_no_scenario_is_left_out(systems):
-    assert (await systems.observed("redis")).keys() == WITH_REDIS.keys() >= DIFFERENCES.keys() | WITH_THE_OPTION.keys()
+    named = {*DIFFERENCES, *WITH_OUR_BACKEND, *WITH_THE_OPTION, *ABOUT_THE_WORKER}
+    assert (await systems.observed("redis")).keys() == WITH_REDIS.keys() >= named
 
 
 @pytest.mark.parametrize("name", WITH_REDIS)
@@ -213,24 +257,24 @@ async def test_what_happens_with_redis(systems, name):
     assert {what: theirs[what] for what in WITH_REDIS[name]} == WITH_REDIS[name]
 
 
-@pytest.mark.parametrize("name", WITH_REDIS)
-@pytest.mark.parametrize("orbit", ["separate", "embedded"])
-async def test_both_systems_agree(systems, orbit, name):
-    theirs, ours = [steady(name, (await systems.observed(system))[name]) for system in ("redis", orbit)]
+@pytest.mark.parametrize(("system", "name"), cases("separate", "embedded", "separate_backend", "embedded_backend"))
+async def test_both_systems_agree(systems, system, name):
+    theirs, ours = [steady(name, (await systems.observed(one))[name]) for one in (reference_of(system), system)]
     for one in (theirs, ours):
         assert "broke" not in one, one["broke"]
 
-    declared = DIFFERENCES.get(name, {})
+    declared = DIFFERENCES.get(name, {}) | (WITH_OUR_BACKEND.get(name, {}) if "backend" in system else {})
     assert {what: (theirs.get(what), ours.get(what)) for what in declared} == declared
     assert {what: ours[what] for what in ours.keys() - declared} == {
         what: theirs[what] for what in theirs.keys() - declared
     }
 
 
-@pytest.mark.parametrize("name", WITH_REDIS)
-async def test_exactly_once_changes_nothing_else(systems, name):
+@pytest.mark.parametrize(("system", "name"), cases("separate_once", "separate_backend_once", "embedded_backend_once"))
+async def test_exactly_once_changes_nothing_else(systems, system, name):
     """These tasks write through a connection of their own, so a body that is rolled back and repeated repeats a row."""
-    observed = [await systems.observed(system) for system in ("separate", "once")]
+    observed = [await systems.observed(one) for one in (reference_of(system), system)]
     without, with_it = (one[name] | {"rows": sorted(set(one[name]["rows"]))} for one in observed)
     expected = {what: without.get(what) for what in with_it}
-    assert with_it == expected | WITH_THE_OPTION.get(name, {})
+    changes = WITH_THE_OPTION_AND_OUR_BACKEND if "backend" in system else WITH_THE_OPTION
+    assert with_it == expected | changes.get(name, {})
