@@ -17,7 +17,7 @@ from receiver.django import app as project
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-POLL_S: Final = 0.02
+POLL_S: Final = 0.05
 
 app = celery.Celery("bench", broker_transport="receiver.celery:Transport")
 app.conf.update(worker_concurrency=8)

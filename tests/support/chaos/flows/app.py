@@ -3,10 +3,11 @@
 import json
 import os
 import time
+from functools import cache
 from uuid import uuid4
 
 from celery import Celery, chain, chord
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import create_engine, text
 from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import WorkerFailure
@@ -43,11 +44,17 @@ class Broken(Exception):
     """A planned failure."""
 
 
+@cache
+def _engine_of(_process):
+    """A child process must not use the connections of its parent."""
+    return create_engine(os.environ[URL_VARIABLE], isolation_level="AUTOCOMMIT", pool_reset_on_return=None)
+
+
 def _sql(statement, **values):
     """Commit a statement at once, however long MySQL is away."""
     while True:
         try:
-            with create_engine(os.environ[URL_VARIABLE], poolclass=NullPool).begin() as connection:
+            with _engine_of(os.getpid()).connect() as connection:
                 result = connection.execute(text(statement), values)
                 return result.all() if result.returns_rows else []
         except DBAPIError:

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 FLOWS: Final = 200
 PAUSE_S: Final = 0.1
 """Between two transactions of the application, until it has sent enough flows. Then only the faults need work."""
+BACKLOG: Final = 100
+"""The application waits while so much is under way, or a slow machine would never come to rest."""
 LOOK_S: Final = 3.0
 """Between two looks of the person."""
 PATIENCE_S: Final = 15.0
@@ -125,17 +127,25 @@ async def _everything(run: FlowsRun, world: FlowsWorld, seed: int, flows: int) -
 
 async def _send(run: FlowsRun, world: FlowsWorld, seed: int, flows: int) -> None:
     """Be the application until the faults are over and enough flows have outlasted them. It repeats nothing."""
-    count = "SELECT COUNT(*) FROM placed WHERE step LIKE '%.0'"
     kept = 0
     while not run.over or kept < flows:
         run.flows.append(flow := flow_of(name_of(seed, len(run.flows))))
         for steps in flow.transactions:
-            async with world.application:
-                # A graph's second part is refused if its first one is lost.
-                with suppress(DBAPIError, OperationalError, pymysql.MySQLError, InvalidRequest):
+            # A graph's second part is refused if its first one is lost.
+            with suppress(DBAPIError, OperationalError, pymysql.MySQLError, InvalidRequest):
+                async with world.application:
                     await asyncio.to_thread(_place, world.engine, steps)
-                    ((kept,),) = await sql(world.receiver_dsn, count)
             await asyncio.sleep(PAUSE_S if kept < flows else 5 * PAUSE_S)
+        kept = await _wait_for_room(world)
+
+
+async def _wait_for_room(world: FlowsWorld) -> int:
+    """Wait while MySQL is away or too much is under way, and return the number of flows that the database has."""
+    while True:
+        with suppress(pymysql.MySQLError):
+            if await _under_way(world) < BACKLOG:
+                return (await sql(world.receiver_dsn, "SELECT COUNT(*) FROM placed WHERE step LIKE '%.0'"))[0][0]
+        await asyncio.sleep(5 * PAUSE_S)
 
 
 def _place(engine: Engine, steps: list[Step]) -> None:
@@ -155,7 +165,7 @@ async def _drain(run: FlowsRun, world: FlowsWorld, person: Person) -> None:
     """Wait until nothing happens any more. The checker says what is missing then."""
     deadline, busy_at = time.monotonic() + DRAIN_S, time.monotonic()
     while time.monotonic() < deadline:
-        if await person.look() or await _is_busy(world):
+        if await person.look() or await _under_way(world):
             busy_at = time.monotonic()
         else:
             wrong = violations(await _facts(run, world))
@@ -165,13 +175,13 @@ async def _drain(run: FlowsRun, world: FlowsWorld, person: Person) -> None:
     run.violations["comes_to_rest"] = [f"tasks or results are still under way after {DRAIN_S:.0f} s"]
 
 
-async def _is_busy(world: FlowsWorld) -> bool:
-    """One statement sees both databases at one moment, because they are on one server."""
+async def _under_way(world: FlowsWorld) -> int:
+    """Count tasks and results. One statement sees both databases at one moment, because they are on one server."""
     orbit = f"`{world.platform_dsn.database}`.{world.prefix}"
-    busy = f"""SELECT 1 FROM receiver_outbox WHERE state = 'waiting'
-        UNION SELECT 1 FROM {orbit}tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW')
-        UNION SELECT 1 FROM {orbit}deliveries WHERE state NOT IN ('ACKED', 'DISCARDED')"""
-    return bool(await sql(world.receiver_dsn, busy))
+    count = f"""SELECT (SELECT COUNT(*) FROM receiver_outbox WHERE state = 'waiting')
+        + (SELECT COUNT(*) FROM {orbit}tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW'))
+        + (SELECT COUNT(*) FROM {orbit}deliveries WHERE state NOT IN ('ACKED', 'DISCARDED'))"""
+    return (await sql(world.receiver_dsn, count))[0][0]
 
 
 async def _facts(run: FlowsRun, world: FlowsWorld) -> Facts:
