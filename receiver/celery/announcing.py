@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.utils import json
 
 from orbit.sdk.runner.handlers import WorkerFailure
-from receiver.celery import chords, large, packing, values, writing
+from receiver.celery import alone, chords, large, packing, values, writing
 from receiver.celery.collecting import Collector
 from receiver.celery.messages import PAYLOAD_VERSION, announcement, for_backend, queue_of
 from receiver.celery.reporting import with_end
 from receiver.celery.running import Run
+from receiver.flows.chords import join_id_of
+from receiver.flows.decision import State
 from receiver.flows.end import result_with
 from receiver.outbox.request import task_in
 from receiver.outbox.revocations import REVOKED
@@ -24,6 +26,10 @@ if TYPE_CHECKING:
     from receiver.celery.messages import Message
     from receiver.handler.transaction import Transaction
 
+CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
+"""The code of a chord's task whose join lacks members."""
+
+_JOIN: Final = "SELECT state, operation_key FROM receiver_joins WHERE join_id = %(join_id)s"
 _REQUEST: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
 
 
@@ -78,4 +84,20 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
         raise WorkerFailure(large.MISSING, details={"table": "receiver_bodies"})
     collector = Collector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
+    if key == end["key"] and not _is_callback_due(end["chord"], key):
+        return None
     return with_end(lambda: chords.finish(celery, message, collector, key), collector, message["headers"], context)
+
+
+def _is_callback_due(chord: str, key: str) -> bool:
+    """Return False for a chord that has sent its callback, or was given up. Raises WorkerFailure if it lacks members.
+
+    A chord's task is only sent once the join has all members. But a separate Orbit still has it after a restore of the
+    application's database, which may know only some of them until a replay has brought the others back.
+    """
+    rows = alone.fetch(_JOIN, {"join_id": join_id_of(chord)})
+    state, own_key = rows[0] if rows else (State.UNKNOWN, None)
+    is_sent_again = own_key not in {key, None}  # the members are then those of the new run
+    if is_sent_again or state not in {State.RELEASED, State.CLOSED}:
+        raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
+    return bool(state == State.RELEASED)
