@@ -234,6 +234,7 @@ SEQUENCES ?= 100
 repairs: $(installed) ## Mix restores, renames, prunes and replays at random, and check every row: SEED=7 SEQUENCES=500
 	@python -m tests.support.repairs.machine $(SEED) $(SEQUENCES)
 	@python -m tests.support.repairs.chains $(SEED) $(SEQUENCES)
+	@python -m tests.support.repairs.flows $(SEED) $(SEQUENCES)
 
 .PHONY: failover
 failover: $(installed) ## Kill, cut off and restart the servers of a replicated MySQL at work, and print figures

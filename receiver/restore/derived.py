@@ -14,13 +14,14 @@ import msgspec
 from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.inbox.access import Rows, sql
+from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.state import CALL_S
 from receiver.outbox import changed, claims
 from receiver.outbox.outcome import State
 from receiver.outbox.replayed import NOT_ASKED, UNCHECKED, UNKNOWN, is_unchecked, same_arguments
 from receiver.outbox.request import NO_QUEUE, task_in
 from receiver.outbox.rows import Outbox
+from receiver.restore import chords
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -73,6 +74,11 @@ async def _compare(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Se
     unknown = [key for key in keys if key not in known]
     requests = await Rows(lanes, {}, CALL_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
     others = [key for key, request in requests if _differs(request, known[key])]
+    if groups := {
+        one for key, request in requests for one in chords.groups_only_in(request, bytes(known[key].payload))
+    }:
+        # First, because the rows are not compared again once they are recorded.
+        await if_migrated(lanes.run_again(partial(chords.give_up, groups), budget_s=CALL_S))
 
     async def record(transaction: Transaction) -> None:
         if unknown:
