@@ -28,12 +28,14 @@ control        remote control, through a table
 large          keeps a large message in the application's database
 bodies         reads such a message again, where its task runs
 running        runs a message with Celery's tracer
+stand_in       lets that tracer run another function in the place of a task
 announcing     tells Celery of the ends that its tracer has not seen
 backend        the result backend
 collecting     collects what follows from a task's end, with that backend
 packing        makes such an end fit into a result
 reporting      puts it into the task's report
 chords         writes a chord as a join, and sends or fails its callback
+unlock         lets that job appear to the application as a task of Celery
 preflight      checks the tables and the other workers before a worker with that backend starts
 worker         follows the settings of Celery's worker, and sends its signals
 bootsteps      runs the application's own steps of that worker and of its consumer
