@@ -24,8 +24,9 @@ from tests.support.chaos.shop import HANDLERS
 @click.option("--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows"]), default="orm")
 def main(seed: int, seconds: float, only: str, handler: str) -> None:
     """Run the platform and the receivers with the faults of this seed."""
-    # The workers in this process log every fault.
-    logging.getLogger("orbit").addHandler(logging.NullHandler())
+    # The workers and the application in this process log every fault.
+    for name in ("orbit", "sqlalchemy"):
+        logging.getLogger(name).addHandler(logging.NullHandler())
     folder = Path(tempfile.mkdtemp(prefix="chaos-"))
     begun = time.monotonic()
 

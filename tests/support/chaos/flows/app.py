@@ -16,6 +16,8 @@ from tests.support.chaos.flows.plans import Chain, Chord, Kind, Quirk, flow_of, 
 
 URL_VARIABLE = "CHAOS_DATABASE_URL"
 """The database, without a proxy."""
+REPLAY_VARIABLE = "CHAOS_REPLAY"
+"""Is set for a replay. A body cannot retry there, so the cause of its retry must be over by then."""
 _CALLS = "(id CHAR(32) PRIMARY KEY, step VARCHAR(32) NOT NULL, given JSON, seen JSON, KEY (step))"
 TABLES = (
     "CREATE TABLE placed (step VARCHAR(32) PRIMARY KEY)",
@@ -99,7 +101,7 @@ def _succeeded(tx, name, value):
 
 
 def _retry_once(task, name):
-    if step_of(name).quirk is Quirk.RETRIES and not task.request.retries:
+    if step_of(name).quirk is Quirk.RETRIES and not task.request.retries and REPLAY_VARIABLE not in os.environ:
         raise task.retry(countdown=0)
 
 

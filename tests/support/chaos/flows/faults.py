@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from tests.support.chaos import faults
 from tests.support.chaos.embedded import faults as embedded
 from tests.support.chaos.embedded.world import SIDE
+from tests.support.chaos.flows.app import REPLAY_VARIABLE
 from tests.support.database.admin import sql
 from tests.support.database.dump import dump, restore
 from tests.support.receiver.commands import ran
@@ -54,7 +55,7 @@ async def restore_backup(world: FlowsWorld, _: Planned) -> None:
         assert len(lost) >= _LOST_ENDS, "the restore has not taken back the ends"
         world.ends_taken_back |= {step for _, step, _ in lost}
         if world.separate:
-            replayed = await ran.one("replay", "--missing", variables=world.variables)
+            replayed = await ran.one("replay", "--missing", variables=world.variables | {REPLAY_VARIABLE: "1"})
             assert replayed.code == 0, replayed
 
 
