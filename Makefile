@@ -170,9 +170,10 @@ test-django: test-plugins $(django_sites:=/.mysqlclient) .cache/django-newest/.b
 
 # The sandbox asks each server for its version, and refuses any other.
 .PHONY: test-mysql-8.4
-test-mysql-8.4: $(installed) ## Test the inbox, the relay, claims and an embedded Orbit on the oldest MySQL that is allowed; needs Docker or a conda client
+test-mysql-8.4: $(installed) ## Test the inbox, the relay, joins, claims and an embedded Orbit on the oldest MySQL that is allowed; needs Docker or a conda client
 	@ORBIT_SANDBOX_MYSQL_VERSION=8.4 pytest $(parallel) tests/integration/receiver/inbox \
 	  tests/integration/receiver/outbox/test_commits.py tests/integration/receiver/embedded/test_node.py \
+	  tests/integration/receiver/flows tests/integration/receiver/celery/test_backend.py \
 	  tests/integration/server/records/test_baseline.py tests/integration/server/services/workers/test_claim.py \
 	  tests/integration/server/services/workers/test_search.py
 
