@@ -136,7 +136,10 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
 async def _ending(client: OrbitClient, current: Task) -> Members:
     """Return a task's `cause` or `uncommitted`, if it has one. A node only tells them in a list. Safe to cancel."""
     has_cause = current.state in RETRIABLE and current.error_code is not UNSET
-    has_body = current.result is not UNSET and bytes(current.result).startswith(celery.HANDED_BACK.encode())
+    result = "" if current.result is UNSET else bytes(current.result).decode()
+    if continuation := celery.continuation_in(result):
+        return {"cause": word(continuation)}
+    has_body = result.startswith(celery.HANDED_BACK) and not celery.has_end(result)
     if not (has_cause or has_body):
         return {}
     since = parse_time(current.updated_at, "updated_at")

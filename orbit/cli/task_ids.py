@@ -28,7 +28,7 @@ async def task_to_change(client: OrbitClient, typed: str) -> str:
     if history is not None:
         newest = history.tasks[-1]
         # To repeat this one would run the work twice, and to cancel it would stop nothing.
-        if is_continued(newest.state, newest.error_code):
+        if is_continued(newest.state, newest.error_code or newest.cause):
             raise Failed(
                 f"the next run of {printable(typed)} is still in the outbox, or has ended and was removed;"
                 " see: receiver outbox list"

@@ -59,12 +59,13 @@ def watch(task_id: str, *, show_result: bool, as_json: bool) -> None:
         ended = await _follow(client, found.task_id, show)
         while found.history is not None:
             found = await task_named(client, task_id)
-            uncommitted = found.history and found.history.tasks[-1].uncommitted
+            newest = found.history and found.history.tasks[-1]
+            uncommitted = newest and newest.uncommitted
             if found.task_id != ended.task_id:
                 ended = await _follow(client, found.task_id, show)
             elif uncommitted is Uncommitted.DISCARDED:
                 raise Failed("the body of this exactly_once task has failed")
-            elif uncommitted or is_continued(ended.state, ended.error_code):
+            elif uncommitted or is_continued(ended.state, ended.error_code or (newest and newest.cause)):
                 await asyncio.sleep(_LOOK_S)
             else:
                 break

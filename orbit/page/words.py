@@ -6,7 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.protocol.celery import has_message, status_of
+from orbit.protocol.celery import has_end, has_message, status_of, without_end
 from orbit.runtime.advice import as_typed
 
 if TYPE_CHECKING:
@@ -83,6 +83,7 @@ def escape_layout(value: object) -> object:
 
 FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "as_typed": as_typed,
+    "has_end": has_end,
     "has_message": has_message,
     "moment": moment,
     "number": number,
@@ -92,5 +93,6 @@ FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "state": state,
     "status": status_of,
     "time": datetime.fromisoformat,
+    "without_end": without_end,
 }
 """All of them for templates, by their names."""

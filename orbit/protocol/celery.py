@@ -10,6 +10,7 @@ import json
 import re
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from orbit.protocol.celery_names import CARRIERS
@@ -24,12 +25,16 @@ ANNOUNCEMENTS: Final = frozenset({"celery.announce", "celery.announce-large"})
 """These handlers tell Celery how a task has ended. Their tasks have its id, but are no runs of it."""
 HANDED_BACK: Final = '{"$exactly_once":"'
 """The result of an `exactly_once` task begins with this and the task's id. The rest is its payload."""
+WITH_END: Final = ' celery-end"'
+"""But if this follows the id, the task is an ordinary one, and the rest is its end for our result backend."""
 CONTINUED: Final = {"CELERY_RETRY": "RETRIED", "CELERY_REQUEUED": "REQUEUED", "CELERY_RATE_LIMITED": "RATE_LIMITED"}
 """The error codes after which the same id runs again, each with the word for people."""
 
 _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKED"}
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
 _MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
+_END_MARK: Final = re.compile(rf"{re.escape(HANDED_BACK)}[0-9a-f]{{32}}{WITH_END}")
+_OF_END: Final = frozenset({"$exactly_once", "end", "continued"})
 _UUID: Final = re.compile(r"[0-9A-Fa-f]{8}(-?[0-9A-Fa-f]{4}){3}-?[0-9A-Fa-f]{12}")
 _HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
 _REVEALED: Final = re.compile(r"(Can't retry [^\n]{1,500}?\]) args:[(\[].*", re.DOTALL)
@@ -55,19 +60,51 @@ def spellings_of(typed: str) -> list[str]:
 
 
 def status_of(state: str, error_code: object = None, uncommitted: object = None) -> str:
-    """Return a task's state as people mean it: a retry is no cancellation, and only a commit is a body's success."""
-    if state == TaskState.CANCELLED:
+    """Return a task's state as people mean it: a retry is no cancellation, and only a commit is a body's success.
+
+    A success has no error code, but it can have that of `continuation_in`.
+    """
+    if state == TaskState.CANCELLED or (state == TaskState.SUCCEEDED and error_code in _CANCELLED):
         return _CANCELLED.get(str(error_code), state)
     return _UNCOMMITTED.get(uncommitted, state)
 
 
 def is_continued(state: str, error_code: object) -> bool:
     """Whether a task has ended by sending another one with its id."""
-    return state == TaskState.CANCELLED and error_code in CONTINUED
+    return state in {TaskState.CANCELLED, TaskState.SUCCEEDED} and error_code in CONTINUED
+
+
+def has_end(result: str) -> bool:
+    """Whether a result has its task's end: Celery's states, and the messages of the steps that follow."""
+    return _END_MARK.match(result) is not None
+
+
+def continuation_in(result: str) -> str | None:
+    """Return the error code that a success stands for if its task has neither succeeded nor failed.
+
+    After an attempt with an unknown effect, a worker can only report Celery's retry as a success.
+    """
+    if (
+        not has_end(result)
+        or '"continued":true' not in result
+        or (members := _parse(result)).get("continued") is not True
+    ):
+        return None
+    return "CELERY_RETRY" if _object(members.get("end")).get("steps") else "CELERY_IGNORED"
+
+
+def without_end(result: str) -> str | None:
+    """Return the value or the details of the failure in a result that `has_end`, or None if it has neither."""
+    try:
+        members = msgspec.json.decode(result, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, RecursionError):
+        return None
+    own = {name: one for name, one in members.items() if name not in _OF_END}
+    return msgspec.json.encode(own.get("value", own)).decode() if own else None
 
 
 def has_message(text: str) -> bool:
-    """Whether a result, or an event with its result, holds a message that was handed back."""
+    """Whether a result, or an event with its result, holds a message: one that was handed back, or those of an end."""
     return _MESSAGE_IN_RESULT.search(text) is not None
 
 

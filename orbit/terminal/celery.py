@@ -42,6 +42,6 @@ def print_with_history(out: Printer, task: Members, history: CeleryHistory | Non
 
 def run_of(task: TaskSummary) -> Members:
     """Return one task of a history."""
-    status = status_of(task.state, task.error_code, task.uncommitted)
+    status = status_of(task.state, task.error_code or task.cause, task.uncommitted)
     cause = {"cause": word(task.cause)} if task.cause else {}
     return {"task_id": word(task.task_id), "status": word(status), **cause, "created_at": word(task.created_at)}

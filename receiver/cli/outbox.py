@@ -20,7 +20,8 @@ def outbox() -> None:
 
     Your application commits tasks into the outbox, and a running receiver submits them to Orbit. A task that cannot be
     submitted as it is becomes `refused`, and stays until you retry or discard it. So does a task that a replay has made
-    and that Orbit does not know.
+    and that Orbit does not know. A task with `after` and the callback of a chord are `blocked` while they wait for
+    others.
     """
 
 
@@ -28,7 +29,7 @@ def outbox() -> None:
 @click.option("--all", "everything", is_flag=True, help="Also list tasks that were submitted or discarded.")
 @json_option
 def list_entries() -> None:
-    """List refused and waiting tasks, with the reasons."""
+    """List refused, waiting and blocked tasks, with the reasons."""
 
 
 @outbox.command(
@@ -40,9 +41,10 @@ def list_entries() -> None:
 @_all
 @click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
 def retry() -> None:
-    """Let refused tasks wait again.
+    """Let refused tasks wait again, or start blocked ones.
 
-    A running receiver then submits them.
+    A running receiver then submits them. A task with `after` no longer waits for the others, whatever has become of
+    them. That needs its KEY, and is not possible for the callback of a chord.
     """
 
 
@@ -55,7 +57,8 @@ def discard() -> None:
     """Give up tasks that are not submitted.
 
     Their keys become free in the outbox, so that your application can write corrected tasks. A key that Orbit
-    already has with other content stays taken there.
+    already has with other content stays taken there. A blocked task needs its KEY. The tasks that have a discarded one
+    in `after` are held, unless any end will do for them.
     """
 
 

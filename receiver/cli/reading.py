@@ -63,6 +63,9 @@ def status() -> None:
     `tasks_not_started`, which have failed while they waited for a worker, count those that no retry has replaced. They
     are not a problem of the receiver, and counting them needs tasks:read.
 
+    `flows_waiting` counts the chords and the tasks with `after` that just wait. A task that is held and a chord that is
+    lost are problems. A chord that has failed is only named.
+
     The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
     if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
     estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
@@ -87,6 +90,8 @@ def show_task() -> None:
 
     With Celery's id as TASK_ID, this shows the newest task with that id, its call, its retries and its last exception.
     Orbit finds them, so the credential needs tasks:read.
+
+    For a task that waits for others, this says what it waits for. A chord is found by the id of its group or callback.
     """
 
 

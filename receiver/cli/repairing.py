@@ -34,8 +34,8 @@ def dismiss() -> None:
     """Stop reporting past mistakes, losses and changed tasks.
 
     Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
-    results that Orbit no longer has, and tasks that had other arguments in a replay, because your rows may be doubled,
-    missing or wrong. What happens again is reported again.
+    results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
+    be doubled, missing or wrong. What happens again is reported again.
     """
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from orbit.mysql.lane import Lane
+from orbit.protocol.celery import continuation_in
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
@@ -103,6 +104,8 @@ def members_of(stored: StoredEvent) -> Members:
         return row | damaged
     event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
     in_text = event.get("event_id", msgspec.Raw(b"null"))
+    if cause := continuation_in(bytes(event.get("result", b"")).decode()):
+        row["cause"] = word(cause)
     return event | ({} if bytes(in_text) == bytes(event_id) else {ID_IN_TEXT: in_text}) | row
 
 

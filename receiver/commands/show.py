@@ -13,7 +13,7 @@ from orbit.protocol.json.values import format_time
 from orbit.sdk import OrbitClient
 from orbit.sdk.task_ids import NamedTask, as_orbit_id
 from orbit.terminal.celery import print_with_history, run_of
-from orbit.terminal.lines import line, members, shown, word
+from orbit.terminal.lines import line, members, printable, shown, word
 from orbit.terminal.printer import Printer
 from receiver.commands.outbox import members_of as entry_members
 from receiver.commands.reading import (
@@ -27,9 +27,11 @@ from receiver.commands.reading import (
     with_discards,
 )
 from receiver.commands.run import FAILURE, fail, say, with_settings
-from receiver.commands.task_ids import task_named
+from receiver.commands.task_ids import history_named, task_in
+from receiver.flows.reading import Flows
 from receiver.inbox.body import Body, body_of
-from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by
+from receiver.observe.find import FailedResult, NoKeyIndex, by_key, failed_in_orbit, told_by, with_progress
+from receiver.observe.flows import progress_of
 from receiver.outbox.outcome import State as Sending
 from receiver.outbox.rows import Outbox
 from receiver.quarantine.rows import State
@@ -53,7 +55,7 @@ async def show_task(
     async with open_tables(settings) as (queries, rows):
         history = None
         if task_id is not None:
-            task_id, history = await _named(queries, rows, task_id)
+            task_id, history = await _named(settings, queries, rows, task_id, as_json=as_json)
         failed = await _failed(rows, task_id, key)
         wanted = task_id or ""
         sent = None
@@ -108,12 +110,25 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
 
 
-async def _named(queries: Queries, rows: Quarantine, typed: str) -> NamedTask:
-    """Only ask Orbit for an id that the receiver's tables do not know."""
+async def _named(settings: Settings, queries: Queries, rows: Quarantine, typed: str, *, as_json: bool) -> NamedTask:
+    """Only ask Orbit for an id that the receiver's tables do not know. Exit if it names a blocked task."""
     task_id = as_orbit_id(typed)
     if task_id is not None and (await queries.view(task_id) or await rows.about(task_id, None)):
         return NamedTask(task_id)
-    return await task_named(typed)
+    if (history := await history_named(typed)) is None:
+        await _exit_if_flow(settings, typed, as_json=as_json)
+    return task_in(typed, history)
+
+
+async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> None:
+    async with Lane(settings.dsn, name="receiver-queries") as lane:
+        queue_id = settings.credentials.queue_id
+        if (flow := await Flows(lane, queue_id).find(typed)) is None:
+            return
+        rows = await Outbox(lane, queue_id).keyed(flow.join.key or "")
+    row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
+    Printer(as_json).members(row | {"reason": word(progress_of(flow))})
+    _missing(settings, f"task {printable(typed)}", known=True)
 
 
 async def _in_outbox(settings: Settings, key: str) -> Entry | None:
@@ -124,7 +139,9 @@ async def _in_outbox(settings: Settings, key: str) -> Entry | None:
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         rows = await outbox.keyed(key)
-        rows = await outbox.own(rows) or rows
+        rows = await with_progress(
+            Flows(lane, settings.credentials.queue_id), await outbox.own(rows) or rows, members=True
+        )
     return min(rows, key=lambda one: one.state == Sending.SUBMITTED, default=None)
 
 

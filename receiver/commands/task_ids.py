@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable
 from receiver.commands.reading import ask_orbit
 from receiver.commands.run import USAGE, fail
 
+if TYPE_CHECKING:
+    from orbit.protocol.http.celery import CeleryHistory
+
 
 async def task_named(typed: str) -> NamedTask:
     """Return the newest task with this id of Celery, or else take it as Orbit's id. Exit if it is neither."""
-    history = await ask_orbit(lambda client, _: history_of(client, typed), "Orbit cannot be asked for Celery's ids")
+    return task_in(typed, await history_named(typed))
+
+
+async def history_named(typed: str) -> CeleryHistory | None:
+    """Return the tasks with this id of Celery, or None if Orbit has none or cannot be asked."""
+    return await ask_orbit(lambda client, _: history_of(client, typed), "Orbit cannot be asked for Celery's ids")
+
+
+def task_in(typed: str, history: CeleryHistory | None) -> NamedTask:
+    """The second half of `task_named`."""
     if history is not None:
         return NamedTask(history.tasks[-1].task_id, history)
     if (task_id := as_orbit_id(typed)) is None:

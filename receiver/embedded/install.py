@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 _RECEIVES: Final = sql("SELECT 1 FROM receiver_state WHERE name = $name LIMIT 1")
 _UNANSWERED: Final = sql(
-    "SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"
+    "SELECT 1 FROM receiver_outbox WHERE state IN ('waiting', 'blocked')"
     " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
 )
 _HAS_TABLE: Final = sql(

@@ -6,15 +6,23 @@ A *flow* here is one join with its blocked row. Every statement has a bound that
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
+from orbit.protocol.celery import ANNOUNCEMENTS
 from receiver.flows import joins
 from receiver.flows.checks import LONGEST_S
-from receiver.flows.decision import AFTER, CHORD, FAILED, MISSING, SUCCEEDED, Join, State
+from receiver.flows.chords import join_id_of
+from receiver.flows.decision import AFTER, CHORD, FAILED, MISSING, OPEN, PENDING, SUCCEEDED, Join, State, id_of_after
+from receiver.flows.results import stored_id
 from receiver.inbox.access import Rows, if_migrated, sql
+from receiver.inbox.statements import SELECT_SCOPES
+from receiver.outbox import after
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.request import NO_QUEUE
-from receiver.outbox.rows import CALL_S, MOST, NAMED, Outbox
+from receiver.outbox.rows import CALL_S, MOST, NAMED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,7 +33,11 @@ if TYPE_CHECKING:
 
 MEMBERS_NAMED: Final = 5
 """At most this many members of one flow are read."""
+SEARCHED: Final = 10_000
+"""What has no index is only searched among so many of the newest chords."""
 
+_NO_RUN: Final = 0
+"""Marks a join that is not stored."""
 _HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
 _JOIN: Final = ", ".join(f"j.{name}" for name in joins.COLUMNS.split(", "))
 _ITS_ROW: Final = (
@@ -34,6 +46,11 @@ _ITS_ROW: Final = (
 )
 _BY_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
 _BLOCKED: Final = f"receiver_outbox FORCE INDEX (by_state) WHERE state = '{BLOCKED}' AND queue_id = $queue_id"
+_IN_PAYLOAD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
+_IS_CANCELLED: Final = (
+    "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
+    " AND (o.queue_id = '' OR r.queue_id IN (o.queue_id, ''))) >= o.created_at"
+)
 
 HAS_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
 QUEUES: Final = sql(f"SELECT state, queue_id FROM receiver_outbox GROUP BY state, queue_id LIMIT {MOST}")
@@ -43,9 +60,8 @@ BLOCKED_ROWS: Final = sql(
 )
 COUNT_JOINS: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_BY_STATE} LIMIT {MOST}) AS found")
 IN_STATE: Final = sql(
-    f"SELECT {_JOIN}, o.operation_key IS NOT NULL, (SELECT MAX(r.revoked_at) FROM receiver_revocations AS r"
-    " WHERE r.kind = 'key' AND r.target = j.operation_key AND (j.queue_id = '' OR r.queue_id IN (j.queue_id, '')))"
-    f" >= o.created_at FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {MOST}) AS j"
+    f"SELECT {_JOIN}, o.operation_key IS NOT NULL, {_IS_CANCELLED}"
+    f" FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {MOST}) AS j"
     f" LEFT JOIN {_ITS_ROW} ORDER BY j.changed_at DESC"
 )
 """The newest joins in a state, each with whether its row is blocked, and whether its task is cancelled."""
@@ -59,39 +75,73 @@ UNCHECKED: Final = sql(
 )
 """How many rows with `after` have no join yet, and for how many seconds a check is overdue. A check that fails has
 postponed its row all the same, so a row without a join is late by its whole age."""
+JOINS: Final = sql(f"SELECT {_JOIN} FROM receiver_joins AS j FORCE INDEX (PRIMARY) WHERE j.join_id IN ($ids)")
+BY_KEY: Final = sql(
+    f"SELECT {_JOIN} FROM (SELECT * FROM {_BY_STATE} ORDER BY changed_at DESC LIMIT {SEARCHED}) AS j"
+    " WHERE j.operation_key IN ($keys)"
+)
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
-    + ", ".join(
-        f"IF(JSON_VALID(request), request->>'{path}', NULL)"
-        for path in ("$.payload.headers.task", "$.payload.headers.id")
-    )
-    + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) LIMIT {MOST}"
+    + ", ".join(_IN_PAYLOAD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
+    + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{BLOCKED}'"
+)
+"""The columns of `_Names`."""
+BY_CALLBACK: Final = sql(
+    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM {_BLOCKED}"
+    f" ORDER BY due_at DESC LIMIT {SEARCHED}) AS newest"
+    " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
+    f" WHERE CAST({_IN_PAYLOAD.format('headers.id')} AS BINARY) = $id ORDER BY newest.due_at DESC LIMIT 1"
+)
+"""No check of a chord is ever due, so the chords are the last of the blocked rows."""
+NEW_KEYS: Final = sql(
+    "SELECT SUBSTRING(CAST(request AS BINARY), request_bytes + 1) FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    " WHERE operation_key = $key AND queue_id = $queue_id"
 )
 MEMBERS: Final = sql(
     "SELECT member_id, state FROM receiver_members FORCE INDEX (PRIMARY)"
     f" WHERE join_id = $id AND run = $run AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
 )
+TASKS_OF_KEYS: Final = sql(
+    f"SELECT o.operation_key, o.task_id, {_IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
+    " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
+)
+FAILED_STEPS: Final = sql(
+    "SELECT r.result_id, IF(JSON_VALID(i.event), i.event->>'$.labels.id', NULL), FALSE"
+    " FROM receiver_results AS r FORCE INDEX (PRIMARY) STRAIGHT_JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " ON v.consumer_name IN ($names) AND v.queue_id IN ($queues) AND v.task_id = r.task_id"
+    " STRAIGHT_JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
+    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
+    " WHERE r.result_id IN ($ids) AND r.part = ''"
+)
+"""A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
+written the member's state."""
 
 
 class Member(NamedTuple):
-    """A task that a flow waits for. `id` is its key, or in a chord Celery's id. `task_id` is Orbit's id of a key."""
+    """A task that a flow waits for. `id` is its key, or in a chord Celery's id.
+
+    `task_id` is the id that `orbit task retry` needs, if it is known. A retry is of no use if the key `is_cancelled`.
+    """
 
     id: str
     state: str
     task_id: str | None = None
+    is_cancelled: bool = False
 
 
 class Flow(NamedTuple):
-    """A task that waits for others. Only `Flows.described` fills the members after `join`.
+    """A task that waits for others.
 
     `name` is that of the task, or of a chord's callback, whose id in Celery is `callback_id`. `held_by` has the first
-    members that have ended without a success or are missing. A lost chord has any of its members there.
+    members that keep the task from starting until a person acts; a lost chord has any of its members there. `pending`
+    has the first ones that have not ended. A chord learns of most members only when they end.
     """
 
     join: Join
     name: str | None = None
     callback_id: str | None = None
     held_by: tuple[Member, ...] = ()
+    pending: tuple[Member, ...] = ()
 
     @property
     def chord(self) -> str | None:
@@ -104,6 +154,27 @@ class Flow(NamedTuple):
         if self.join.state == State.UNKNOWN:
             return "lost"
         return State.FAILED.value if self.join.is_chord and self.join.state == State.HELD else str(self.join.state)
+
+
+class _Names(NamedTuple):
+    """What a blocked row says about itself."""
+
+    key: str
+    queue_id: str
+    handler: str
+    callback: str | None
+    callback_id: str | None
+    chord: str | None
+
+    @property
+    def join_id(self) -> str:
+        return join_id_of(self.chord or "") if self.handler in ANNOUNCEMENTS else id_of_after(self.key, self.queue_id)
+
+    def flow(self, join: Join | None) -> Flow:
+        """Without a join of its own, nothing is known of the row's members."""
+        if join is None or join.state not in OPEN:
+            join = Join(self.join_id, self.key, self.queue_id, False, _NO_RUN, None, 0, 0, 0, State.WAITING)
+        return Flow(join, self.callback, self.callback_id) if join.is_chord else Flow(join, self.handler)
 
 
 class Overview(NamedTuple):
@@ -130,7 +201,6 @@ class Flows:
 
     def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_S) -> None:
         self._rows = Rows(lane, {}, budget_s)
-        self._outbox = Outbox(lane, queue_id, budget_s=budget_s)
         self._queue_id = queue_id
 
     async def overview(self, *, described: int = NAMED) -> Overview | None:
@@ -169,35 +239,73 @@ class Flows:
         return [Flow(Join._make(join)) for *join, is_blocked, is_cancelled in rows if is_blocked and not is_cancelled]
 
     async def _first_described(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
-        return (*await self.described(flows[:count]), *flows[count:MOST])
+        """The others only have their joins."""
+        names = await self._names([one.join.key for one in flows[:count] if one.join.key])
+        first = []
+        for flow in flows[:count]:
+            named = names.get((flow.join.key, flow.join.queue_id))
+            first.append(await self._with_holders(named.flow(flow.join) if named else flow))
+        return (*first, *flows[count:MOST])
 
-    async def described(self, flows: Sequence[Flow]) -> list[Flow]:
-        """Return the flows with their names, and with what holds them."""
-        return [one._replace(held_by=await self._held_by(one)) for one in await self._named(flows)]
+    async def of_keys(self, keys: Sequence[str]) -> list[Flow]:
+        """Return the flows of the blocked rows with these keys, with their names, but without their members."""
+        rows = (await self._names(keys)).values()
+        found = await self._fetch(JOINS, ids=[one.join_id for one in rows])
+        # The row of a chord with a large callback only refers to its message, and so does not name its join.
+        large = [one.key for one in rows if one.handler in ANNOUNCEMENTS and one.chord is None]
+        for state in (State.WAITING, State.HELD, State.FAILED):
+            found += await self._fetch(BY_KEY, state=state.value, keys=large)
+        by_row = {(one.key, one.queue_id): one for one in map(Join._make, found)}
+        return [one.flow(by_row.get((one.key, one.queue_id))) for one in rows]
 
-    async def _named(self, flows: Sequence[Flow]) -> list[Flow]:
-        rows = await self._fetch(NAMES, keys=[one.join.key for one in flows if one.join.key])
-        names = {(key, queue_id): rest for key, queue_id, *rest in rows}
-        named = []
-        for flow in flows:
-            handler, callback, callback_id = names.get((flow.join.key, flow.join.queue_id), (None, None, None))
-            name, callback_id = (callback, callback_id) if flow.chord else (handler, None)
-            named.append(flow._replace(name=name, callback_id=callback_id))
-        return named
+    async def find(self, text: str) -> Flow | None:
+        """Return a flow with its members, by its task's key, or by the id of a chord's group or of its callback."""
+        flows = await self.of_keys([text]) if text.isascii() else []
+        if not flows:
+            chords = [Join._make(row) for row in await self._fetch(JOINS, ids=[join_id_of(stored_id(text))])]
+            flows = [await self._of_chord(one) for one in chords if one.state in OPEN]
+        for queue_id in () if flows else (self._queue_id, NO_QUEUE):
+            flows += await self.of_keys([key for (key,) in await self._fetch(BY_CALLBACK, queue_id=queue_id, id=text)])
+        return await self.with_members(flows[0]) if flows else None
 
-    async def _held_by(self, flow: Flow) -> tuple[Member, ...]:
+    async def _of_chord(self, join: Join) -> Flow:
+        named = (await self._names([join.key] if join.key else [])).get((join.key, join.queue_id))
+        return named.flow(join) if named else Flow(join)
+
+    async def with_members(self, flow: Flow) -> Flow:
+        """Return a flow with the members that hold it, and with those that it still waits for."""
         join = flow.join
-        if join.state == State.WAITING:
-            return ()
+        if join.run != _NO_RUN or join.is_chord:
+            return (await self._with_holders(flow))._replace(pending=await self._members(join, [PENDING]))
+        for (text,) in await self._fetch(NEW_KEYS, key=join.key, queue_id=join.queue_id):
+            with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
+                keys = after.decode(text).keys
+                pending = tuple(Member(key, PENDING) for key in keys[:MEMBERS_NAMED])
+                return flow._replace(join=join._replace(size=len(keys)), pending=pending)
+        return flow
+
+    async def _names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], _Names]:
+        return {(row[0], row[1]): _Names._make(row) for row in await self._fetch(NAMES, keys=list(keys))}
+
+    async def _with_holders(self, flow: Flow) -> Flow:
+        join = flow.join
         if join.state == State.UNKNOWN:
-            return await self._members(join, [SUCCEEDED, FAILED])
-        return await self._members(join, [MISSING] if join.any_end else _HOLDING)
+            return flow._replace(held_by=await self._members(join, [SUCCEEDED, FAILED]))
+        if join.state not in {State.HELD, State.FAILED}:
+            return flow
+        members = await self._members(join, [MISSING] if join.any_end else _HOLDING)
+        ids = [one.id for one in members]
+        if join.is_chord:
+            scopes = await self._fetch(SELECT_SCOPES)
+            names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
+            rows = await self._fetch(FAILED_STEPS, ids=ids, names=names, queues=queues)
+        else:
+            rows = await self._fetch(TASKS_OF_KEYS, ids=ids, queue_id=join.queue_id)
+        tasks = {member: (task_id, bool(is_cancelled)) for member, task_id, is_cancelled in rows}
+        return flow._replace(held_by=tuple(Member(one.id, one.state, *tasks.get(one.id, ())) for one in members))
 
     async def _members(self, join: Join, states: list[str]) -> tuple[Member, ...]:
-        members = [Member(*row) for row in await self._fetch(MEMBERS, id=join.id, run=join.run, states=states)]
-        entries = [] if join.is_chord else await self._outbox.keyed(*(one.id for one in members))
-        task_ids = {one.key: one.task_id for one in entries if one.task_id and join.queue_id in {one.queue, NO_QUEUE}}
-        return tuple(one._replace(task_id=task_ids.get(one.id)) for one in members)
+        return tuple(Member(*row) for row in await self._fetch(MEMBERS, id=join.id, run=join.run, states=states))
 
     async def _fetch(self, statement: Statement, **given: Parameter) -> list[tuple[Any, ...]]:
         return await if_migrated(self._rows.fetch(statement, **given)) or []

@@ -1,7 +1,9 @@
 """A person's decisions about flows: start a task now, give it up, or dismiss a chord that is lost.
 
-The functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
+The functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is
+locked before its row.
 """
+# ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
@@ -9,17 +11,78 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.transaction import Transaction
+from receiver.flows import discards, joins
+from receiver.flows.decision import Join, State
 from receiver.flows.reading import Flows
-from receiver.inbox.access import sql
+from receiver.inbox.access import if_migrated, sql
+from receiver.outbox.after import BLOCKED
 from receiver.outbox.rows import CALL_S
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.mysql.lane import Lane
 
+_BY_KEY: Final = "receiver_outbox FORCE INDEX (PRIMARY)"
+_THIS: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{BLOCKED}'"
+_LOCK_ROW: Final = sql(f"SELECT 1 FROM {_BY_KEY} {_THIS} FOR UPDATE")
+_DISCARD: Final = sql(f"UPDATE {_BY_KEY} SET state = 'discarded', due_at = UTC_TIMESTAMP(6) {_THIS}")
+_CUT_KEYS: Final = sql(
+    f"UPDATE {_BY_KEY} SET request = CONVERT(LEFT(CAST(request AS BINARY), request_bytes) USING utf8mb4) {_THIS}"
+)
 _DISMISS: Final = sql(
     "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
     " WHERE join_id IN ($ids) AND state = 'unknown'"
 )
+
+
+async def start(lane: Lane, join: Join) -> bool:
+    """Release a task with `after`, whatever its members say. Return False if it is not blocked any more."""
+
+    async def work(tx: Transaction) -> bool:
+        (locked,) = await joins.lock_or_create(tx, [join.id], join.queue_id)
+        row = {"key": join.key, "queue_id": join.queue_id}
+        is_blocked = bool(await tx.fetch(_LOCK_ROW, row))
+        if is_blocked:
+            await tx.execute(_CUT_KEYS, row)  # they still follow the request if no worker has made the join
+            await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
+        if is_blocked or locked.state == State.UNKNOWN:
+            await joins.save(tx, locked._replace(state=State.CLOSED))
+        return is_blocked
+
+    return await lane.run(work, budget_s=CALL_S)
+
+
+async def discard(lane: Lane, join: Join) -> bool:
+    """Give up a blocked task or a chord's callback. Return False if it is not blocked any more."""
+
+    async def discard_row(tx: Transaction) -> bool:
+        return bool((await tx.execute(_DISCARD, {"key": join.key, "queue_id": join.queue_id})).rowcount)
+
+    async def with_join(tx: Transaction) -> bool:
+        if join.is_chord:  # one that was sent again has another key, and goes on
+            locked = [one for one in await joins.lock(tx, [join.id]) if one.key == join.key]
+        else:  # a missing one is created, so that no worker makes it meanwhile
+            locked = await joins.lock_or_create(tx, [join.id], join.queue_id)
+        is_discarded = await discard_row(tx)
+        for one in locked:
+            if is_discarded or one.state == State.UNKNOWN:
+                await joins.save(tx, one._replace(state=State.CLOSED))
+        return is_discarded
+
+    is_discarded = await if_migrated(lane.run(with_join, budget_s=CALL_S), or_denied=False)
+    return await lane.run(discard_row, budget_s=CALL_S) if is_discarded is None else is_discarded
+
+
+async def check_soon(lane: Lane, keys: Sequence[str], queue_id: str) -> None:
+    """Have a worker look at the tasks that wait for these keys, because no result tells them of a person's decision."""
+
+    async def work(tx: Transaction) -> None:
+        for key in keys:
+            await discards.hurry(tx, key=key, queue_id=queue_id)
+
+    if keys:
+        await if_migrated(lane.run(work, budget_s=CALL_S))
 
 
 async def dismiss_lost(lane: Lane, queue_id: str) -> list[str]:

@@ -6,17 +6,24 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from orbit.protocol.celery import continuation_in
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.event_sql import KEY_INDEX
 from receiver.inbox.queries import TooLarge
+from receiver.observe.flows import progress_of
+from receiver.outbox.after import BLOCKED
 from receiver.restore.deliveries import frozen, tried_deliveries
 from receiver.setup.binding import unless_older
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.sdk import OrbitClient
+    from receiver.flows.reading import Flows
     from receiver.inbox.queries import Queries, StoredEvent
+    from receiver.outbox.rows import Entry
 
 
 class NoKeyIndex(TooLarge):
@@ -59,12 +66,28 @@ class Told(msgspec.Struct):
     labels: dict[str, str] = {}
 
 
+class _WithResult(msgspec.Struct):
+    result: msgspec.Raw = msgspec.Raw()
+
+
 def told_by(stored: StoredEvent) -> Told:
-    """Read a stored event for display."""
+    """Read a stored event for display. A success that only continues its task gets the code of Celery's retry."""
     try:
-        return msgspec.json.decode(stored.event, type=Told)
+        told = msgspec.json.decode(stored.event, type=Told)
+        result = bytes(msgspec.json.decode(stored.event, type=_WithResult).result).decode()
     except msgspec.MsgspecError:
         return Told()
+    return msgspec.structs.replace(told, error_code=told.error_code or continuation_in(result) or "")
+
+
+async def with_progress(flows: Flows, entries: Sequence[Entry], *, members: bool = False) -> list[Entry]:
+    """Give each blocked row of the outbox its progress as its reason. Raises NotCommitted. Safe to cancel."""
+    found = await flows.of_keys([one.key for one in entries if one.state == BLOCKED])
+    reasons = {
+        (one.join.key, one.join.queue_id): progress_of(await flows.with_members(one) if members else one)
+        for one in found
+    }
+    return [one._replace(reason=reasons.get((one.key, one.queue_id), one.reason)) for one in entries]
 
 
 async def by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:

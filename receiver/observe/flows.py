@@ -29,7 +29,7 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
     """Yield a problem for each flow that needs a person. A check that is overdue by `late_s` is one too."""
     if not flows.has_tables:
         yield Problem(
-            source="flows",
+            source="outbox",
             title="Tasks with `after` cannot start",
             advice="The tables receiver_joins and receiver_members are missing, or the account may not use them."
             " Nothing is lost. Run:",
@@ -39,7 +39,7 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
         )
     elif flows.unchecked_s > late_s:
         yield Problem(
-            source="flows",
+            source="outbox",
             title=f"No worker has looked at a task with `after` for {span(flows.unchecked_s)}",
             advice="Only `receiver work` of 0.7.0 or newer does so. Start it for the task's queue if none runs, and"
             " otherwise read its log. Nothing is lost. To see the tasks:",
@@ -50,7 +50,7 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
     yield from map(_held, flows.held[:NAMED])
     if more := _more(flows.held):
         yield Problem(
-            source="flows",
+            source="outbox",
             title=f"Further tasks are held: {more}",
             advice="To see them:",
             command="receiver outbox list",
@@ -63,9 +63,9 @@ def flow_problems(flows: Overview, *, late_s: float) -> Iterator[Problem]:
 
 def _held(flow: Flow) -> Problem:
     key = _arguments(flow.join.key or "")
-    repair, command = _repair_of(flow.held_by[0]) if flow.held_by else ("To see what it waits for:", None)
+    repair, command = _repair_of(flow.held_by[0]) if flow.held_by else ("To start it:", None)
     return Problem(
-        source="flows",
+        source="outbox",
         title=f"The task {flow.join.key} ({flow.name}) is held, because {held_by(flow)}",
         advice=f"It starts when the tasks that it waits for have {'ended' if flow.join.any_end else 'succeeded'}."
         f" `receiver outbox retry {key}` starts it without them, and `receiver outbox discard {key}` gives it up."
@@ -81,8 +81,12 @@ def _repair_of(member: Member) -> tuple[str, str | None]:
     if member.state == "REFUSED":
         command = f"receiver outbox retry {_arguments(member.id)}"
         return f"`receiver outbox list` says why {member.id} was refused. To send it again:", command
-    if member.task_id is None or member.state in {"DISCARDED", MISSING}:
+    if member.task_id is None:
         return f"Submit a task with the key {member.id} again, or run:", None
+    if member.state in {"DISCARDED", MISSING}:
+        return f"To see what has become of the result of {member.id}:", f"receiver show task {member.task_id}"
+    if member.is_cancelled and member.state != "NEEDS_REVIEW":
+        return f"A retry of {member.id} would be cancelled too. To go on without it:", None
     command = f"orbit task retry {member.task_id}"
     if member.state == "NEEDS_REVIEW":
         resolve = f"orbit task resolve {member.task_id} --outcome succeeded --evidence TEXT"
@@ -94,7 +98,7 @@ def _lost(chords: Sequence[Flow]) -> Problem:
     named = [f"{one.chord} (with {', '.join(member.id for member in one.held_by)})" for one in chords[:NAMED]]
     more = f", and {_more(chords)} more" if _more(chords) else ""
     return Problem(
-        source="flows",
+        source="outbox",
         title="A chord's callback is lost" if len(chords) == 1 else f"The callbacks of {len(chords):,} chords are lost",
         advice=f"Members of these groups have ended, but the database does not have their chords: {', '.join(named)}"
         f"{more}. A restore has lost them, or they were sent with another result backend. `orbit task show ID` shows a"
@@ -110,7 +114,7 @@ def failed_chords(flows: Overview) -> list[str]:
     notes = [
         f"The chord {one.chord} has failed, because {held_by(one)}. Its callback {one.name} ({one.callback_id}) runs"
         " when all members have succeeded. To repair it, run:"
-        f" orbit task retry {_arguments(*(member.id for member in one.held_by))}"
+        f" orbit task retry {_arguments(*(member.task_id or member.id for member in one.held_by))}"
         for one in flows.failed[:NAMED]
     ]
     if more := _more(flows.failed):
@@ -124,6 +128,25 @@ def held_by(flow: Flow) -> str:
     named = ", ".join(f"{one.id} {_FATES[one.state]}" for one in flow.held_by)
     more = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
     return named + (f", and {more:,} more have not succeeded" if more > 0 else "")
+
+
+def progress_of(flow: Flow) -> str:
+    """Say in one line how far a flow has come. Members are named if they were read."""
+    join = flow.join
+    ended = join.succeeded + (join.failed if join.any_end else 0)
+    verb = "ended" if join.any_end else "succeeded"
+    if join.size is not None:
+        parts = [f"{ended:,} of {join.size:,} {'members' if join.is_chord else 'tasks'} have {verb}"]
+    else:
+        parts = [f"{ended:,} members have {verb}" if ended else "its progress is not known yet"]
+    if flow.held_by and flow.state != "lost":
+        parts.append(held_by(flow))
+    if flow.pending:
+        parts.append(f"among those to come: {', '.join(one.id for one in flow.pending)}")
+    about = f"the chord {flow.chord}" if flow.chord else "a chord" if join.is_chord else "it"
+    callback = f" with the callback {flow.name} ({flow.callback_id})" if flow.callback_id else ""
+    state = "has failed" if flow.state == "failed" else f"is {flow.state}"
+    return f"{about}{callback} {state}: {'; '.join(parts)}"
 
 
 def fields_of(flow: Flow) -> dict[str, Any]:

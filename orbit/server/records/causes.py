@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from orbit.mysql.statement import Statement
+from orbit.protocol.celery import HANDED_BACK, WITH_END, continuation_in
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
 from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
@@ -32,12 +33,20 @@ CAUSES: Final = 100
 """The most causes for each state."""
 
 # A later error code, such as that of a person's decision, replaces the attempt's. MySQL cannot read every number that
-# Orbit accepts, and a result with a cause is small.
+# Orbit accepts, and a result with a cause is small, unless it also has the end of a Celery task.
 _LAST_ATTEMPT: Final = (
     f"LEFT JOIN {attempts} AS a FORCE INDEX (uq_attempts_epoch)"
     " ON a.task_id = t.task_id AND a.epoch = t.attempt_count AND a.error_code = t.error_code"
 )
-_RESULT: Final = "IF(OCTET_LENGTH(a.result) < 65536 AND JSON_VALID(a.result), a.result, NULL)"
+_HAS_END: Final = f"SUBSTRING({{}}.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) = '{WITH_END}'"
+_RESULT: Final = (
+    f"IF((OCTET_LENGTH(a.result) < 65536 OR {_HAS_END.format('a')}) AND JSON_VALID(a.result), a.result, NULL)"
+)
+# Only an earlier attempt can make a worker report a retry as a success, so few results are read.
+_MAY_CONTINUE: Final = (
+    f"IF(t.state = 'SUCCEEDED' AND t.attempt_count > 1 AND {_HAS_END.format('t')}"
+    """ AND LOCATE('"continued":true', t.result), t.result, NULL)"""
+)
 _SAID: Final = "a.outcome, " + ", ".join(
     f"JSON_VALUE({_RESULT}, '$.{name}' RETURNING CHAR(256)) AS said_{name}" for name in ("exception", "line", "at")
 )
@@ -48,7 +57,8 @@ _CARRIED: Final = f"JSON_VALUE(IF(handler IN {CARRIERS}, labels, NULL), '$.{TASK
 
 OF_TASKS: Final = Statement(
     f"""
-    SELECT t.task_id, (SELECT details->>'$.new_task_id' {_RETRY} ORDER BY audit_no DESC LIMIT 1), {_FACTS}
+    SELECT t.task_id, (SELECT details->>'$.new_task_id' {_RETRY} ORDER BY audit_no DESC LIMIT 1),
+        {_MAY_CONTINUE}, {_FACTS}
     FROM {tasks} AS t FORCE INDEX (PRIMARY) {_LAST_ATTEMPT} WHERE t.task_id IN (%s)
     """,
     ("task_ids",),
@@ -86,7 +96,10 @@ COUNT: Final = Statement(
 
 
 class Ending(NamedTuple):
-    """What has become of one task. It has no `cause` without an error code. `retry` is the id of its newest retry."""
+    """What has become of one task. It has no `cause` without an error code. `retry` is the id of its newest retry.
+
+    A success that only continues a task of Celery has the code that it stands for.
+    """
 
     cause: str | None
     retry: str | None
@@ -96,7 +109,11 @@ class Ending(NamedTuple):
 async def of_tasks(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Ending]:
     """Return the cause and the retry of each of these tasks that exists."""
     rows = await tx.fetch(OF_TASKS, {"task_ids": task_ids}) if task_ids else []
-    return {task_id: Ending(code and cause_of(code, *facts), retry, code) for task_id, retry, code, *facts in rows}
+    endings = {}
+    for task_id, retry, result, own_code, *facts in rows:
+        code = own_code or continuation_in(result or "")
+        endings[task_id] = Ending(code and cause_of(code, *facts), retry, code)
+    return endings
 
 
 async def of_attempts(tx: Transaction, task_id: str, count: int) -> dict[int, str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
-from orbit.protocol.celery import HANDED_BACK
+from orbit.protocol.celery import HANDED_BACK, WITH_END
 from orbit.protocol.http.tasks import DeliveryState, Uncommitted
 from orbit.server.records.tables import deliveries, events, subscriptions, tasks
 
@@ -35,6 +35,7 @@ _HANDED_BACK: Final = Statement(
     f"""
     SELECT task_id FROM {tasks} FORCE INDEX (PRIMARY)
     WHERE task_id IN (%s) AND LEFT(result, {len(HANDED_BACK) + 32}) = CONCAT(%s, task_id)
+        AND SUBSTRING(result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}'
     """,
     ("task_ids", "start"),
 )

@@ -27,8 +27,8 @@ from receiver.app.definition import App
 from receiver.inbox.body import body_of
 from receiver.inbox.event_sql import INDEX
 from receiver.inbox.queries import TooLarge
-from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by
-from receiver.observe.flows import failed_chords
+from receiver.observe.find import FailedResult, Told, by_key, failed_in_orbit, told_by, with_progress
+from receiver.observe.flows import failed_chords, progress_of
 from receiver.observe.page.facts import FIND_S, ORBIT_EVERY_S, PERIOD, REFUSED, Day, Facts, answer_of
 from receiver.observe.problems import STORING_S, problems
 
@@ -189,8 +189,9 @@ class Pages:
             view, event = await queries.view(wanted), await queries.event(wanted)
             refused = await self._facts.quarantine.about(as_id, key)
             last = [] if view is None else await queries.events([view.last_event_id])
-            unsent = await self._facts.outbox.keyed(key)
+            unsent = await with_progress(self._facts.flows, await self._facts.outbox.keyed(key), members=True)
             keyed = [] if view or event else await self._keyed(key, optional=bool(as_id or refused or unsent))
+            flow = None if view or event or keyed or unsent else await self._facts.flows.find(key)
         about = told_by(last[0]) if last else Told()
         none: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
@@ -205,7 +206,7 @@ class Pages:
             return _see_other(f"tasks/find?{urlencode({'id': key})}")
         return self._content(
             "found.html",
-            HTTPStatus.OK if view or event or unsent or has_task or runs else HTTPStatus.NOT_FOUND,
+            HTTPStatus.OK if view or event or unsent or has_task or runs or flow else HTTPStatus.NOT_FOUND,
             id=wanted,
             view=view,
             about=about,
@@ -218,6 +219,7 @@ class Pages:
             refused=refused,
             failed=failed,
             outbox=unsent,
+            flow=flow and progress_of(flow),
             has_task=has_task,
         )
 

@@ -18,7 +18,7 @@ celery = Celery(
 
 
 def _is_broken(word):
-    return (Path(os.environ["BROKEN_WORDS"]) / str(word)).exists()
+    return word in {one.name for one in Path(os.environ["BROKEN_WORDS"]).iterdir()}
 
 
 @app.task("waiting.step")
@@ -33,6 +33,17 @@ def load(word, *_):
     if _is_broken(word):
         raise ValueError(word)
     return word
+
+
+@celery.task(name="waiting.shaky", bind=True, shared=False, acks_late=True, reject_on_worker_lost=True)
+def shaky(self):
+    """Its first attempt dies, so that the retry of its second one can only be reported as a success."""
+    died = Path(os.environ["BROKEN_WORDS"]) / "died"
+    if not died.exists():
+        died.touch()
+        os._exit(1)
+    if not self.request.retries:
+        raise self.retry(countdown=0)
 
 
 @celery.task(name="waiting.report", shared=False)

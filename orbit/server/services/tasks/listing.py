@@ -124,9 +124,14 @@ async def _past(
 
 async def summaries(tx: Transaction, rows: list[dict[str, Any]]) -> list[TaskSummary]:
     """Add to the rows of tasks what other tables know about their ends. Safe to cancel."""
-    endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if row["state"] in RETRIED])
+    endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if _can_have_cause(row)])
     bodies = await uncommitted.of_tasks(tx, [row["task_id"] for row in rows if row["state"] == TaskState.SUCCEEDED])
     return [_summary(row, endings.get(row["task_id"]), bodies.get(row["task_id"])) for row in rows]
+
+
+def _can_have_cause(row: dict[str, Any]) -> bool:
+    """A success has one if it stands for Celery's retry, which is only possible after an earlier attempt."""
+    return row["state"] in RETRIED or (row["state"] == TaskState.SUCCEEDED and row["attempt_count"] > 1)
 
 
 def _summary(row: dict[str, Any], ending: causes.Ending | None, body: Uncommitted | None) -> TaskSummary:
@@ -137,6 +142,6 @@ def _summary(row: dict[str, Any], ending: causes.Ending | None, body: Uncommitte
         key=row["operation_key"] or UNSET,
         labels=labels_of(row),
         cause=UNSET if ending is None else ending.cause or UNSET,
-        retried=UNSET if ending is None else ending.retry is not None,
+        retried=UNSET if ending is None or row["state"] not in RETRIED else ending.retry is not None,
         uncommitted=body or UNSET,
     )

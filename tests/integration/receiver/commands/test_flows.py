@@ -5,6 +5,10 @@ from asyncio import to_thread
 import pytest
 from celery import chord
 
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from receiver.flows.joins import COLUMNS
+from receiver.flows.reading import Flows
 from receiver.testing import run_tasks
 from tests.support.receiver.library import engine_of
 from tests.support.receiver.process import receiver_variables, subscribe
@@ -109,3 +113,82 @@ async def test_a_blocked_row_that_no_worker_checks_becomes_a_problem(desk):
     await desk.sql("DROP TABLE receiver_joins, receiver_members")
     code, found = await desk.status()
     assert (code, [one.endswith("receiver migrate") for one in found["problems"]]) == (1, [True])
+
+
+@pytest.mark.parametrize("has_join", [True, False])
+async def test_a_person_starts_one_blocked_task_and_gives_up_another(desk, has_join):
+    await desk.write(
+        step.statement("broken", key="a"),
+        *(step.statement(key, key=key, after=["a"]) for key in ("started", "cancelled", "discarded")),
+        step.statement("behind", key="behind", after=["discarded"]),
+    )
+    if has_join:
+        await desk.work()
+    await desk.write(lambda connection: step.cancel("cancelled", connection))
+    (shown,) = (await desk.run("show task --key behind --json")).objects
+    assert ("0 of 1" in shown["reason"], "discarded" in shown["reason"]) == (True, True)
+
+    commands = ("retry --all", "discard --all", "retry started cancelled", "discard discarded")
+    answers = [await desk.run(f"outbox {one}") for one in commands]
+    assert [one.out for one in answers] == ["retried=0\n", "discarded=0\n", "retried=2\n", "discarded=1\n"], answers
+    assert {("started", "SUCCEEDED"), ("cancelled", "CANCELLED")} <= set(await desk.work())
+    assert [(one["key"], one["held_by"]) for one in (await desk.status())[1]["flows"]] == [
+        ("behind", {"discarded": "DISCARDED"})
+    ]
+
+    await desk.write(step.statement("corrected", key="discarded", after=["started"]))
+    assert await desk.work() == [("discarded", "SUCCEEDED"), ("behind", "SUCCEEDED")]
+
+
+@pytest.mark.parametrize("padding", [0, 400_000])
+async def test_a_chord_is_found_by_its_ids_and_can_only_be_given_up(desk, padding):
+    member = load.s("broken").set(task_id="first-step") | load.s()
+    result = await to_thread(chord([load.s("fine"), member], report.s("x" * padding)).apply_async)
+    await desk.work(celery)
+    assert (await desk.status())[1]["notes"][0].endswith("orbit task retry first-step")
+
+    (listed,) = (await desk.run("outbox list --json")).objects
+    assert ("waiting.report" in listed["reason"], "1 of 2" in listed["reason"]) == (True, True)
+    for typed in (result.id, result.parent.id):
+        shown = await desk.run(f"show task {typed} --json")
+        assert (shown.code, shown.objects[0]["key"]) == (1, listed["key"])
+    answers = [await desk.run(f"outbox {one} {listed['key']}") for one in ("retry", "discard")]
+    assert [(one.code, one.out) for one in answers] == [(1, ""), (0, "discarded=1\n")]
+    assert await desk.sql("SELECT state FROM receiver_joins") == [{"state": "closed"}]
+
+
+async def test_a_blocked_task_is_shown_and_discarded_without_the_tables(desk):
+    await desk.write(step.statement("fine", key="a"), step.statement("fine", key="b", after=["a"]))
+    await desk.sql("DROP TABLE receiver_joins, receiver_members")
+    assert [one["state"] for one in (await desk.run("outbox list --json")).objects] == ["blocked", "waiting"]
+    assert (await desk.run("outbox discard b")).out == "discarded=1\n"
+
+
+@pytest.mark.long
+async def test_reading_stays_bounded_with_100_000_joins(desk, receiver):
+    await desk.write(step.statement("broken", key="a"), step.statement("held", key="b", after=["a"]))
+    await desk.work()
+    digits = "(SELECT 0 AS n" + "".join(f" UNION ALL SELECT {one}" for one in range(1, 10)) + ")"
+    copies = ", ".join(f"{digits} AS {name}" for name in "vwxyz")
+    key = "CONCAT('k', v.n, w.n, x.n, y.n, z.n)"
+    await desk.sql(
+        "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, state,"
+        f" created_at, due_at) SELECT {key}, queue_id, handler, request, request_bytes, request_sha256, state,"
+        f" created_at, UTC_TIMESTAMP() + INTERVAL 9 MINUTE FROM receiver_outbox, {copies} WHERE operation_key = 'b'"
+    )
+    await desk.sql(
+        f"INSERT INTO receiver_joins ({COLUMNS}, changed_at) SELECT CONCAT('after ', {key}), {key}, queue_id, any_end,"
+        f" run, size, 0, 1, 0, IF(z.n < 5, 'held', 'waiting'), changed_at FROM receiver_joins, {copies}"
+    )
+    async with Lane(receiver.dsns.run, name="test") as lane:
+
+        async def rows_read():
+            status = Statement("SHOW SESSION STATUS WHERE Variable_name RLIKE '^Handler_read'")
+            return sum(int(value) for _, value in await lane.read(lambda tx: tx.fetch(status), budget_s=10))
+
+        flows, before = Flows(lane, "0" * 32), await rows_read()
+        found = await flows.overview()
+        between = await rows_read()
+        assert (found.waiting, len(found.held), await flows.find("nothing")) == (1000, 1000, None)
+        assert 0 < between - before < 20_000
+        assert await rows_read() - between < 50_000
