@@ -120,6 +120,7 @@ class _Conclusion:
         by_key, follows = await self._read_keys(queue_id)
         reports = _chord_reports(ends)
         closed = {chords.join_id_of(one) for _, end in ends for one in end.closed}
+        begun = {chords.join_id_of(one.id) for _, end in ends for one in end.chords}
         of_chords = await self._chords_to_lock(ends, reports.keys(), closed)
         if writes := [*_states_of(ends), *follows]:
             await self._tx.together(*writes)
@@ -134,6 +135,9 @@ class _Conclusion:
         for join in locked:
             if join.id in closed:
                 await joins.save(self._tx, join._replace(state=State.CLOSED))
+            # A replay can close a chord before it has released or even written its row. Orbit knows that row's key.
+            if join.id in closed or (join.id in begun and join.state == State.CLOSED):
+                await joins.release(self._tx, join, may_be_replay=self.replayed)
         if locked or any(end.steps for _, end in ends):
             self._tx.when_over(lambda _: note_write())
 
