@@ -36,7 +36,8 @@ JOINED: Final = "JOINED"
 
 _PAGE: Final = 1000
 
-_log: Final = get_logger("celery.backends.base")  # where Celery's own backends report a chord's failure
+_celerys_log: Final = get_logger("celery.backends.base")
+"""Where the backends of Celery itself report the failure of a chord. It has no events of ours."""
 
 
 def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[int], None]:
@@ -110,7 +111,7 @@ def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, colle
         elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
             raise _failure_of(backend, failed)
     except ChordError as error:
-        _log.exception("Chord %r raised: %r", end["chord"], error)
+        _celerys_log.exception("Chord %r raised: %r", end["chord"], error)
         collector.never_sent = frozenset(steps.ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         _fail_outer_chord(backend, callback, collector, error)
