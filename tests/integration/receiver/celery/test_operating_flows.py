@@ -119,7 +119,7 @@ async def test_an_end_is_shown_as_an_ordinary_result(embedded, shop, tmp_path): 
         repaired = "SELECT 1 FROM receiver_results WHERE result_id = 'callback' AND state = 'SUCCESS'"
         await eventually(lambda: embedded.sql(repaired))
 
-    await embedded.sql("UPDATE orbit_deliveries SET state = 'PENDING'")
+    await embedded.sql("UPDATE orbit_deliveries SET state = 'DISCARDED' WHERE state = 'ACKED'")
     listed = await objects("orbit task list --state succeeded")
     assert ([one for one in listed if "uncommitted" in one], len(listed) > 10) == ([], True)
     assert [one["labels"]["id"] for one in listed if one.get("cause") == "CELERY_RETRY"] == ["continued"]
