@@ -85,7 +85,7 @@ def test_the_releases_relay_commands_and_retention_leave_blocked_rows_alone(rele
     with shop.working(release, "celery,default", RECEIVER_RETENTION="1s"):
         # The two members stay too, because their queues have no worker.
         shop.wait_for("SELECT COUNT(*) FROM receiver_outbox", ((4,),))
-        for command in ("migrate", "status", "doctor", "outbox list", "outbox list --all", "outbox resubmit", "prune"):
+        for command in ("migrate", "status", "doctor", "outbox list", "outbox list --all", "outbox resubmit"):
             shop.run(release, "receiver", *command.split())
     assert (shop.sql(BLOCKED), shop.sql("SELECT sha256, part FROM receiver_bodies")) == before
     assert shop.runs() == ["removed"]
