@@ -7,6 +7,7 @@ whose own results they become. So the transaction that stores a result never has
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -50,9 +51,9 @@ def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packe
     """Return an end of at most `room` bytes, if that is possible. `headers` are those of its task."""
     plain_size = sum(len(one.content) for one in collector.states.values())
     plain_size += sum(len(one.task.payload) for one in collector.sent)
-    if plain_size <= room and size_of((plain := _whole(collector, is_tight=False)).end) <= room:
+    if plain_size <= room and size_of((plain := _whole(collector)).end) <= room:
         return plain
-    end, before = _whole(collector, is_tight=True)
+    end, before = _whole(collector, content_bytes=min(_CONTENT_BYTES, room // 8), payload_bytes=_PAYLOAD_BYTES)
     own = results.stored_id(collector.celery_id)
     while size_of(end) > room:
         staying = End(
@@ -68,32 +69,34 @@ def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packe
             *end.chords,
             *end.steps,
         ]
-        if len(moving) <= 1 and not end.chords and all(size_of(one) < 2 * _CONTENT_BYTES for one in moving):
-            break  # a task that carries it would be no smaller
-        for part in _parts(moving, end):
-            row, writes = writing.rows_of(carrier(part, headers), by_reference=True)
-            staying.steps.append(step_of(row))
-            before.append(writes)
+        carriers = [writing.rows_of(carrier(part, headers), by_reference=True) for part in _parts(moving, end)]
+        staying.steps = [step_of(row) for row, _ in carriers]
+        if size_of(staying) >= size_of(end):
+            break  # a task that carries it is no smaller
+        before += [writes for _, writes in carriers]
         end = staying
     return Packed(end, before)
 
 
 def unbounded(collector: Collector) -> Packed:
     """Return an end that needs no result, because the transaction of an `exactly_once` body writes it."""
-    return _whole(collector, is_tight=False)
+    return _whole(collector)
 
 
-def _whole(collector: Collector, *, is_tight: bool) -> Packed:
+def _whole(
+    collector: Collector, *, content_bytes: int = results.PIECE_BYTES, payload_bytes: float = math.inf
+) -> Packed:
+    """Contents and payloads beyond these sizes are written beforehand."""
     end = End(members=list(collector.members), closed=list(collector.closed), at=collector.at)
     before: list[list[Write]] = []
     for state in collector.states.values():
         content = state.content
-        if len(content) > (_CONTENT_BYTES if is_tight else results.PIECE_BYTES):
+        if len(content) > content_bytes:
             content, pieces = results.in_pieces(state.id, content)
             before += [[piece] for piece in pieces]
         end.states.append(msgspec.structs.replace(state, content=content))
     for sent in collector.sent:
-        is_too_long = is_tight and len(sent.task.payload) > _PAYLOAD_BYTES
+        is_too_long = len(sent.task.payload) > payload_bytes
         row, writes = writing.rows_of(sent.task, by_reference=True) if is_too_long else sent.rows
         before += [writes] if writes else []
         if sent.chord is None:
