@@ -17,7 +17,7 @@ import msgspec
 from celery import states
 from celery.app import backends
 from celery.backends.base import BaseBackend
-from celery.exceptions import BackendError, ImproperlyConfigured
+from celery.exceptions import BackendError, ImproperlyConfigured, TaskRevokedError
 from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
@@ -66,10 +66,15 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         _note_end(task_id)
         return super().mark_as_retry(task_id, *arguments, **options)
 
-    def mark_as_revoked(self, task_id: str, *arguments: Any, **options: Any) -> Any:
-        """See `mark_as_done`."""
+    def mark_as_revoked(
+        self, task_id: str, reason: str = "", request: Any = None, *arguments: Any, **options: Any
+    ) -> None:
+        """See `mark_as_done`. If the task's chain is a member of a chord, that fails. In Celery, it waits for ever."""
         _note_end(task_id)
-        return super().mark_as_revoked(task_id, *arguments, **options)
+        super().mark_as_revoked(task_id, reason, request, *arguments, **options)
+        if getattr(request, "chain", None):
+            only_chords = {"store_result": False, "call_errbacks": False, "state": states.REVOKED}
+            super().mark_as_failure(task_id, TaskRevokedError(reason), request=request, **only_chords)
 
     def _store_result(
         self, task_id: str, result: object, state: str, traceback: str | None = None, request: Any = None, **_: object

@@ -226,7 +226,9 @@ class Tasks:
             return
         # Celery has learnt of such a failure when the task came to need its review.
         resolved_by_person = event.state == "FAILED" and not (event.attempt_id or event.decision)
-        if event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person:
+        # Without an attempt, a code is a person's own choice.
+        is_cancelled_by_person = event.state == "CANCELLED" and not event.attempt_id and self._collects(task)
+        if is_cancelled_by_person or (event.error_code not in CODES_KNOWN_TO_CELERY and not resolved_by_person):
             await announcing.send(tx, event, task, has_backend=self._collects(task))
         await self._failures(tx, event)
 
