@@ -83,7 +83,7 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
         row = self._row(task_id, result, state, traceback, request)
         if (collector := collecting.after_end()) is None:
             running = collecting.current()
-            alone.commit(None, results.write_state(row, running.task_id if running else None))
+            alone.commit(None, results.write_state(row, running.age_s if running else None))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
@@ -100,7 +100,8 @@ class Backend(BaseBackend):  # type: ignore[misc]  # - Celery ships no types
             )
         collector = collecting.current()
         is_own = collector is not None and not collector.secondhand and task_id == collector.celery_id
-        return State(stored_id(task_id), stored_id(state), results.content_of(serialized), self._expires_s, not is_own)
+        secondhand = not is_own or (collector is not None and collector.is_retry and state != states.SUCCESS)
+        return State(stored_id(task_id), stored_id(state), results.content_of(serialized), self._expires_s, secondhand)
 
     @property
     def _expires_s(self) -> int:

@@ -16,6 +16,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from orbit.runtime import lease_clock
 from receiver.celery import steps
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ class Collector:
     celery_id: str
     secondhand: bool = False
     at: datetime | None = None
+    is_retry: bool = False
+    """While a person's retry runs, they can decide that its task has succeeded. Its failure must not undo that."""
     has_ended: bool = False
     is_over: bool = False
     """A thread that the task has started can outlive it, and what it sends has nothing to do with the end."""
@@ -63,6 +66,12 @@ class Collector:
     closed: list[str] = field(default_factory=list)
     never_sent: frozenset[str] = frozenset()
     """The ids of a failed chord's callback. Celery revokes those of a group, which would outlast the chord's repair."""
+    began: float = field(default_factory=lease_clock.now)
+
+    @property
+    def age_s(self) -> float:
+        """The seconds since the run began, with those for which the machine was suspended."""
+        return lease_clock.now() - self.began
 
     @property
     def is_empty(self) -> bool:

@@ -110,7 +110,7 @@ class Run:
         request.on_accepted(os.getpid(), time.monotonic())
         following = partial(self._following, context.key or context.task_id, context.task_id)
         if collecting.current() is not None:
-            steps.name_all(task.app, self._context)
+            steps.name_all(task.app, self._context, self._inherited or context.key or context.task_id)
         try:
             with (
                 following(),
@@ -258,7 +258,7 @@ class Run:
         """Like `announce`, while the end is collected. `key` is that of the task that has ended."""
         if end.get(COMMITTED):
             self._context.update(callbacks=None, chain=None, chord=None)
-        steps.name_all(self._task.app, self._context)
+        steps.name_all(self._task.app, self._context, self._inherited or key)
         with self._following(key, collector.task_id), self._passing_on(end.get("key")):
             self._announce(end, known={states.SUCCESS})
         if end.get(COMMITTED):
@@ -270,7 +270,10 @@ class Run:
         if end["state"] == "SUCCEEDED":
             self._succeed(values.value_in(end, task.app.conf))
         elif self._stores and self._stored_state() in known:
-            return  # only the worker's report was lost, or a person's retry was quicker
+            # Only the worker's report was lost, or a person's retry was quicker. But the state can also be that of an
+            # earlier task with this id, and a chord must not wait for ever. It ignores this if it has the success.
+            if collecting.current() is not None and self._context.get("chord"):
+                task.backend.on_chord_part_return(Context(self._context), states.FAILURE, _lost(end))
         elif "error" in end:
             error = failures.error_in(end, task)
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
@@ -287,7 +290,7 @@ class Run:
         elif end["code"] == "EXECUTION_DEADLINE":
             request.on_timeout(False, self._hard_s)
         else:
-            self._fail(WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}"))
+            self._fail(_lost(end))
 
     def _succeed(self, value: object) -> None:
         try:
@@ -335,6 +338,11 @@ def _map(mapping: Any, function: Callable[..., object], /, *, task: object, it: 
     if mapping.name == "celery.map":
         return [function(item) for item in it]
     return [function(*item) for item in it]
+
+
+def _lost(end: Mapping[str, Any]) -> Exception:
+    error: Exception = WorkerLostError(f"the task is {end['state']} in Orbit: {end['code']}")
+    return error
 
 
 def _raise(error: Exception, /, *_: object, **__: object) -> NoReturn:

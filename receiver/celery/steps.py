@@ -26,6 +26,7 @@ LINEAGE: Final = "lineage"
 
 NESTING: Final = "replaced_task_nesting"
 _LINKS: Final = ("callbacks", "errbacks")
+_ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
 
 
 @dataclass(slots=True)
@@ -76,16 +77,27 @@ def foretell(request: Mapping[str, Any], args: object, lineage: str) -> frozense
     return frozenset(ids_in(foretelling))
 
 
-def name_all(celery: Any, request: dict[str, Any]) -> None:
+def name_all(celery: Any, request: dict[str, Any], lineage: str) -> None:
     """Give ids to the links that `foretell` leaves without, so that all are recognised when the tracer sends them.
 
-    They are random, so this is only for a task whose steps commit together, with its end.
+    They follow from the lineage, because both a person's retry and their decision can lead to a step. This is only for
+    a task whose steps commit together, with its end; see `_give_ids`.
     """
     for kind in _LINKS:
         for number, link in enumerate(request.get(kind) or ()):
             if not _is_plain(link) and not _has_plain_members(link):
-                request[kind][number] = frozen = celery.signature(link)
-                frozen.freeze()
+                request[kind][number] = _frozen(celery.signature(link), f"{lineage}/{kind}/{number}")
+
+
+def _frozen(signature: Any, place: str) -> Any:
+    """Let Celery choose the missing ids, and then replace each with one that follows from its place."""
+    given = set(ids_in(signature))
+    signature.freeze()
+    chosen = [one for one in dict.fromkeys(ids_in(signature)) if one not in given]
+    names = {one: str(uuid.uuid5(uuid.NAMESPACE_URL, f"{place}/{number}")) for number, one in enumerate(chosen)}
+    for options in options_in(signature):
+        options.update({name: names[options[name]] for name in _ID_OPTIONS if options.get(name) in names})
+    return signature
 
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
@@ -99,7 +111,7 @@ def ids_in(value: object) -> Iterator[str]:
     return (options["task_id"] for options in options_in(value))
 
 
-def options_in(value: object) -> Iterator[Mapping[str, Any]]:
+def options_in(value: object) -> Iterator[dict[str, Any]]:
     """Like `ids_in`, but yield the options of these signatures."""
     if isinstance(value, dict):
         options = value.get("options")

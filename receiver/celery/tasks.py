@@ -156,7 +156,7 @@ class Tasks:
         with _waiting_for_mysql(task.backend, context):
             if not self._collects(task):
                 return work()
-            collector = Collector(context.task_id, headers["id"])
+            collector = Collector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return with_end(work, collector, headers, context, keeps_value=task.name in self._keeps_value)
 
     def _run_message(self, task: Any, message: Message, payload: Raw, context: TaskContext) -> object:

@@ -56,14 +56,20 @@ WRITE_END: Final = _END + _replace_if(f"{_NOT_OLDER} OR {_FIRST_SUCCESS}", *_OF_
 """The results of different tasks arrive in any order, so an earlier end of the same id replaces no later one."""
 WRITE_SECONDHAND_END: Final = _END + _replace_if(f"{_NOT_OLDER} AND NOT {_OLD_SUCCESS} OR {_FIRST_SUCCESS}", *_OF_END)
 
-# As with Redis, a success is not replaced. Nor is the end of the very task that writes: its worker was given up.
+_ENDED_MEANWHILE: Final = (
+    "COALESCE(receiver_results.ended_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND), FALSE)"
+    " AND receiver_results.state <> 'RETRY'"
+)
+"""The run that writes was given up, and no end of its own will follow. A retry's successor will have one."""
+# As with Redis, a success is not replaced.
 _WRITE_STATE: Final = _INSERT.format("NULL, NULL") + _replace_if(
-    f"NOT ({_OLD_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT receiver_results.task_id <=> %(by)s",
+    f"NOT ({_OLD_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT ({_ENDED_MEANWHILE})",
     *("content", "expires_at", "state", "due_at"),
 )
 _OVERWRITE: Final = _INSERT.format("NULL, NULL") + _replace_if("TRUE", "content", "expires_at", "due_at")
+# With its old state, a forgotten success would keep the failure of a later task with that id from being seen.
 _FORGET: Final = (
-    "UPDATE receiver_results SET expires_at = UTC_TIMESTAMP(6), due_at = UTC_TIMESTAMP(6)"
+    "UPDATE receiver_results SET state = '', expires_at = UTC_TIMESTAMP(6), due_at = UTC_TIMESTAMP(6)"
     " WHERE result_id = %(id)s AND part = %(part)s"
 )
 
@@ -127,11 +133,11 @@ def _digest(content: str) -> str:
     return hashlib.sha256(content.encode()).hexdigest()[:32]
 
 
-def write_state(state: State, by_task: str | None) -> list[Write]:
-    """Return the statements for a state that is no end. `by_task` is Orbit's id of the running task."""
+def write_state(state: State, age_s: float | None) -> list[Write]:
+    """Return the statements for a state that is no end. `age_s` is that of the run that writes it, if any."""
     content, pieces = _fitting(state.id, state.content)
     values = {"id": state.id, "part": TASK, "state": state.state, "content": content, "expires_s": state.expires_s}
-    return [*pieces, (_WRITE_STATE, values | {"by": by_task or ""})]
+    return [*pieces, (_WRITE_STATE, values | {"age_us": None if age_s is None else round(age_s * 1e6)})]
 
 
 def write_group(result_id: str, content: str, expires_s: int) -> list[Write]:
