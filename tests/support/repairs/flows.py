@@ -31,9 +31,10 @@ _BUSY_IN_ORBIT = (
     " AND NOT (state <> 'RUNNING' AND error_code <=> 'CHORD_INCOMPLETE' AND payload REGEXP %s)"
 )
 """The task of a lost chord waits in vain."""
+_HAS_AFTER = "state = 'blocked' AND due_at < UTC_TIMESTAMP(6) + INTERVAL 1 DAY"
 _BUSY_IN_OUTBOX = (
     "SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"
-    " OR state = 'blocked' AND due_at < UTC_TIMESTAMP(6) + INTERVAL 1 DAY AND (LENGTH(request) > request_bytes"
+    f" OR {_HAS_AFTER} AND (LENGTH(request) > request_bytes"
     " OR NOT EXISTS (SELECT 1 FROM receiver_joins AS j JOIN receiver_members AS m USING (join_id)"
     " LEFT JOIN receiver_outbox AS o ON o.operation_key = m.member_id"
     " WHERE j.operation_key = receiver_outbox.operation_key AND o.state = 'refused'))"
@@ -91,9 +92,16 @@ class Flows:
     def lost(self):
         return [one for (one,) in self.sql("SELECT SUBSTRING(join_id, 7) FROM receiver_joins WHERE state = 'unknown'")]
 
+    def _hurry(self):
+        """End the pauses before checks and attempts. Row by row, because a search could deadlock with the worker."""
+        orbit = self.scene.orbit.sql
+        for row in orbit("SELECT task_id FROM tasks WHERE error_code = 'CHORD_INCOMPLETE'"):
+            orbit("UPDATE tasks SET available_at = created_at WHERE task_id = %s", *row)
+        for row in self.sql(f"SELECT operation_key, queue_id FROM receiver_outbox WHERE {_HAS_AFTER}"):
+            self.sql("UPDATE receiver_outbox SET due_at = created_at WHERE operation_key = %s AND queue_id = %s", *row)
+
     def _is_quiet(self):
-        self.scene.orbit.sql("UPDATE tasks SET available_at = created_at WHERE error_code = 'CHORD_INCOMPLETE'")
-        self.sql("UPDATE receiver_outbox SET due_at = created_at WHERE state = 'blocked' AND due_at < NOW() + 1000000")
+        self._hurry()
         stored = self.sql("SELECT COUNT(*) FROM receiver_inbox")
         is_busy = (
             self.sql(_BUSY_IN_OUTBOX)
