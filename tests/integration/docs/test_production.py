@@ -138,6 +138,19 @@ def test_a_paused_queue_lets_a_person_cancel_the_tasks_of_a_backup(shop):
     assert shop.cents(1) == 1
 
 
+def test_the_flows_of_their_page_come_to_their_sums(shop):
+    shop.follow("".join(re.findall(r"^```python\n.*?^```\n", Page("flows.md").text, re.DOTALL | re.MULTILINE)))
+    shop.serve(COMMANDS.splitlines()[-1], "working")
+    shop.call(f"assert take_stock(['ab', 'cde']).get(timeout={START_S}) == 5")
+    shop.call("open('key', 'w').write(import_rows(['a', 'bc']))")
+
+    def reported():
+        shop.call("open('sum', 'w').write(str(report.result(open('key').read()).result))")
+        return (shop.folder / "sum").read_text() == "3"
+
+    wait_until(reported, "the report", deadline_s=START_S)
+
+
 def test_beat_sends_its_tasks_and_the_probes_answer(shop, runs):
     (container,) = yaml.safe_load(*PAGE.blocks("Run it in containers"))["containers"]
     (variable,) = container["env"]
