@@ -21,7 +21,7 @@ from receiver.flows import chords, results
 from receiver.flows.end import Chord, End, Member, State, Step, step_of
 
 if TYPE_CHECKING:
-    from receiver.celery.collecting import Collector
+    from receiver.celery.collecting import Collector, Rows
     from receiver.celery.messages import Submission
     from receiver.outbox.insert import Write
 
@@ -33,6 +33,8 @@ ROOM: Final = Limits().result_bytes - 32 * KIB
 _PAYLOAD_BYTES: Final = ROOM // 4
 """If the end does not fit, a larger message is written beforehand. Escaping can double it within a part."""
 _CONTENT_BYTES: Final = 4 * KIB
+_CARRIER_BYTES: Final = 4 * KIB
+"""More than the row of a task that carries a part needs."""
 
 
 class Packed(NamedTuple):
@@ -62,15 +64,23 @@ def packed(collector: Collector, headers: Mapping[str, Any], room: int) -> Packe
             closed=end.closed,
             at=end.at,
         )
-        # A chord goes before its members, so that they seldom end without it.
+        # A member that ends before its chord is written would make that look lost.
+        has_room_for_chords = size_of(staying) + size_of(end.chords) + _CARRIER_BYTES <= room
+        staying.chords = end.chords if has_room_for_chords else []
         moving = [
             *(one for one in end.states if one.id != own),
             *(one for one in end.members if one.id != own),
-            *end.chords,
+            *([] if has_room_for_chords else end.chords),
             *end.steps,
         ]
-        carriers = [writing.rows_of(carrier(part, headers), by_reference=True) for part in _parts(moving, end)]
-        staying.steps = [step_of(row) for row, _ in carriers]
+        parts = list(_parts(moving, end))
+        if has_room_for_chords or not end.chords:
+            carriers = [writing.rows_of(carrier(part, headers), by_reference=True) for part in parts]
+            first = carriers
+        else:
+            carriers = _one_after_the_other(parts, headers)
+            first = carriers[:1]
+        staying.steps = [step_of(row) for row, _ in first]
         if size_of(staying) >= size_of(end):
             break  # a task that carries it is no smaller
         before += [writes for _, writes in carriers]
@@ -104,6 +114,15 @@ def _whole(
         else:
             end.chords.append(Chord(sent.chord, step_of(chords.blocked(row)), sent.size))
     return Packed(end, before)
+
+
+def _one_after_the_other(parts: list[End], headers: Mapping[str, Any]) -> list[Rows]:
+    """Return the rows of tasks that carry these parts, each of which sends the next."""
+    carriers: list[Rows] = []
+    for part in reversed(parts):
+        part.steps += [step_of(row) for row, _ in carriers[:1]]
+        carriers.insert(0, writing.rows_of(carrier(part, headers), by_reference=True))
+    return carriers
 
 
 def _parts(moving: list[Any], of: End) -> Iterator[End]:
