@@ -38,7 +38,7 @@ def random_end(chance):
     return collector
 
 
-def unpacked(packed, seen=lambda level, chord: None):
+def unpacked(packed, seen=lambda level, ends, chord: None):
     """Follow the carriers. Return all that is written in the end, and the number of their levels."""
     rows = [values for writes in packed.before for _, values in writes]
     pieces = {(row["id"], row["part"]): row["content"] for row in rows if "id" in row}
@@ -63,7 +63,7 @@ def unpacked(packed, seen=lambda level, chord: None):
                     carried.append(packing.carried_in(message["end"]))
                 else:
                     found["step", step.key, chord, message["body"]] += 1
-                    seen(levels, chord)
+                    seen(levels, len(ends), chord)
         ends = carried
     return found, levels
 
@@ -102,8 +102,9 @@ def test_no_member_can_be_sent_before_its_chord(chords):
     """Carriers of one level arrive in any order."""
     members = [sent("x" * 50 * KIB) for _ in range(20)]
     collector = Collector(new_id(), "own", sent=[*(sent("x" * 50 * KIB, str(one)) for one in range(chords)), *members])
-    levels = {True: [], False: []}
+    places = {True: [], False: []}
     packed = packing.packed(collector, HEADERS, packing.ROOM)
-    found, _ = unpacked(packed, lambda level, chord: levels[chord is not None].append(level))
+    found, _ = unpacked(packed, lambda level, ends, chord: places[chord is not None].append((level, ends)))
     assert found == contents_of(collector)
-    assert max(levels[True]) <= min(levels[False])
+    assert max(places[True]) <= min(places[False])
+    assert {ends for _, ends in places[True]} == {1}
