@@ -127,7 +127,7 @@ async def test_a_result_is_visible_until_it_expires(make_site, shop, expires, ho
     site = make_site(result_expires=expires)
     result = await site.ended(site.echo.s(1))
     earlier = "UPDATE receiver_results SET expires_at = expires_at - INTERVAL {} HOUR"
-    await shop.sql(earlier.format((hours or 500_000) - 1))
+    await shop.sql(earlier.format((hours or 40 * 365 * 24) - 1))
     assert await site.state(result.id) == "SUCCESS"
     await shop.sql(earlier.format(1))
     assert await site.state(result.id) == ("PENDING" if hours else "SUCCESS")
@@ -243,7 +243,9 @@ def note(word, tx=None):
 
 
 @pytest.mark.parametrize("is_heard", [False, True])
-async def test_a_body_is_only_announced_to_listeners(site, is_heard):
+async def test_a_body_is_only_announced_to_listeners(site, monkeypatch, is_heard):
+    for signal in (signals.task_success, signals.task_postrun):  # the modules of other tests have connected some
+        monkeypatch.setattr(signal, "receivers", [])
     body, heard = site.task(note, exactly_once=True), []
 
     def listen(result, **_):
