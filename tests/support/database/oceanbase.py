@@ -64,8 +64,8 @@ CHOSEN = {
     f"{_RECEIVER}/app/test_keys.py": "whatever_the_options or order_of_members or payload_is_refused",
     f"{_RECEIVER}/celery/test_backend.py": "chord",
     f"{_RECEIVER}/flows/test_checks.py": "not edited_row",
-    # The others ask MySQL's performance_schema who waits for a lock.
-    f"{_RECEIVER}/flows/test_races.py": "does_not_wait or cancellation or replay or lost_commit",
+    # The others ask MySQL's performance_schema who waits for a lock, or update a changed row in REPEATABLE READ.
+    f"{_RECEIVER}/flows/test_races.py": "does_not_wait and COMMITTED or cancellation or replay or lost_commit",
     f"{_RECEIVER}/commands/test_outbox.py": "until_it_is_retried",
     f"{_RECEIVER}/test_demo.py": "every_printed_field",
     f"{_RECEIVER}/check_oceanbase.py": "test",
