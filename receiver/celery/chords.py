@@ -18,7 +18,8 @@ from celery.result import ResultSet
 from celery.utils.log import get_logger
 from kombu.exceptions import DecodeError, OperationalError
 
-from receiver.celery import alone, first_sent, steps, unlock, values, writing
+from orbit.sdk.runner.handlers import WorkerFailure
+from receiver.celery import alone, failures, first_sent, steps, unlock, values, writing
 from receiver.celery.messages import ANNOUNCE, MESSAGE_BYTES, for_any_worker
 from receiver.celery.transactional import is_transactional
 from receiver.flows import chords, results
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 JOINED: Final = "JOINED"
 """The `state` in the `end` of a chord's task."""
+CALLBACK_NOT_SENT: Final = "CALLBACK_NOT_SENT"
+"""The code of a chord's task that cannot send the callback, although all members have succeeded."""
 
 _PAGE: Final = 1000
 
@@ -61,7 +64,7 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         "shape": _shape_of(members) if type(members) is list else None,
         "request": unlock.request_for(celery, group_id, callback),
     }
-    about = {"headers": {"task": callback.name, "id": callback_id}, **first_sent.members_for(headers, step_id)}
+    about = {"headers": {"task": _first_name(callback), "id": callback_id}, **first_sent.members_for(headers, step_id)}
     task = for_any_worker(about, end, key)
     row, parts = writing.rows_of(task)
     if (collector := writing.collector_for(headers, joins=joins)) is not None:
@@ -69,6 +72,14 @@ def begin(celery: Any, group_id: str, members: Any, callback: Any) -> Callable[[
         return partial(collector.set_size, chord)
     writing.write_row(chords.blocked(row), [*parts, chords.begin(chord, row)], joins=joins)
     return lambda size: writing.write_row(None, [chords.set_size(chord, size)], joins=joins)
+
+
+def _first_name(callback: Mapping[str, Any]) -> str:
+    """Return the name by which people know a callback. That of a chain or a group would tell them nothing."""
+    inner = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
+    return (
+        _first_name(inner[0]) if inner is not None and type(inner) in {list, tuple} and inner else str(callback["task"])
+    )
 
 
 def _shape_of(members: Sequence[Any]) -> list[Any] | None:
@@ -106,8 +117,8 @@ def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, colle
     members = _members(end["chord"])
     try:
         if key == end["key"]:
-            collector.closed.append(end["chord"])
             _send(backend, callback, [one for one, state in members if state == SUCCEEDED], end["shape"])
+            collector.closed.append(end["chord"])
         elif failed := [one for one, state in members if state == FAILED]:  # else a repair was quicker
             raise _failure_of(backend, failed)
     except ChordError as error:
@@ -115,6 +126,8 @@ def _send_or_fail(backend: Backend, end: Mapping[str, Any], callback: Any, colle
         collector.never_sent = frozenset(steps.ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         _fail_outer_chord(backend, callback, collector, error)
+        if key == end["key"]:  # no member has failed, so nothing else would tell a person
+            raise WorkerFailure(CALLBACK_NOT_SENT, details=failures.details_of(error)) from error
 
 
 def _fail_outer_chord(backend: Backend, callback: Any, collector: Collector, error: ChordError) -> None:

@@ -88,7 +88,8 @@ async def check_peers(celery: Any) -> None:
             f"workers of 0.6.0 still run this application's tasks ({', '.join(found.old[:_NAMED])}). They cannot use"
             " the result backend receiver.celery:Backend, so chords would never end, and a person's decision would not"
             " reach Celery. Stop them first, or deploy this release with your earlier result backend, and change that"
-            " in a second deploy"
+            " in a second deploy. If senders already have this backend, the chords that those workers take meanwhile"
+            " never end, so stop them now"
         )
     if found.with_other_backend:
         _log.warning(

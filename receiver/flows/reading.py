@@ -22,6 +22,7 @@ from receiver.inbox.statements import SELECT_SCOPES
 from receiver.outbox import after
 from receiver.outbox.after import BLOCKED
 from receiver.outbox.request import NO_QUEUE
+from receiver.outbox.revocations import REVOKED
 from receiver.outbox.rows import CALL_S, MOST, NAMED
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ MEMBERS_NAMED: Final = 5
 SEARCHED: Final = 10_000
 """What has no index is only searched among so many of the newest chords."""
 
+_TASK_RAISED: Final = "TASK_RAISED"
 _NO_RUN: Final = 0
 """Marks a join that is not stored."""
 _HOLDING: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
@@ -106,8 +108,9 @@ TASKS_OF_KEYS: Final = sql(
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
 FAILED_STEPS: Final = sql(
-    "SELECT r.result_id, IF(JSON_VALID(i.event), i.event->>'$.labels.id', NULL), FALSE"
-    " FROM receiver_results AS r FORCE INDEX (PRIMARY) STRAIGHT_JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    "SELECT r.result_id, "
+    + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
+    + " FROM receiver_results AS r FORCE INDEX (PRIMARY) STRAIGHT_JOIN receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " ON v.consumer_name IN ($names) AND v.queue_id IN ($queues) AND v.task_id = r.task_id"
     " STRAIGHT_JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
     " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
@@ -115,12 +118,18 @@ FAILED_STEPS: Final = sql(
 )
 """A member that is a chain goes by its last step, which never ran if an earlier one has failed. That one's end has
 written the member's state."""
+ANNOUNCED_CODES: Final = sql(
+    f"SELECT operation_key, {_IN_PAYLOAD.format('end.code')} FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    " WHERE operation_key IN ($keys)"
+)
+"""If an announcement has written a state, it has the error code of the task that it is about."""
 
 
 class Member(NamedTuple):
     """A task that a flow waits for. `id` is its key, or in a chord Celery's id.
 
-    `task_id` is the id that `orbit task retry` needs, if it is known. A retry is of no use if the key `is_cancelled`.
+    `task_id` is the id that `orbit task retry` needs, if it is known. A retry is of no use if the task `is_cancelled`,
+    as by a revocation or an expiry.
     """
 
     id: str
@@ -294,15 +303,27 @@ class Flows:
         if join.state not in {State.HELD, State.FAILED}:
             return flow
         members = await self._members(join, [MISSING] if join.any_end else _HOLDING)
-        ids = [one.id for one in members]
         if join.is_chord:
-            scopes = await self._fetch(SELECT_SCOPES)
-            names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
-            rows = await self._fetch(FAILED_STEPS, ids=ids, names=names, queues=queues)
-        else:
-            rows = await self._fetch(TASKS_OF_KEYS, ids=ids, queue_id=join.queue_id)
+            return flow._replace(held_by=await self._failed_steps(members))
+        rows = await self._fetch(TASKS_OF_KEYS, ids=[one.id for one in members], queue_id=join.queue_id)
         tasks = {member: (task_id, bool(is_cancelled)) for member, task_id, is_cancelled in rows}
         return flow._replace(held_by=tuple(Member(one.id, one.state, *tasks.get(one.id, ())) for one in members))
+
+    async def _failed_steps(self, members: Sequence[Member]) -> tuple[Member, ...]:
+        """Add to a chord's members which of their steps has failed, and in which way."""
+        scopes = await self._fetch(SELECT_SCOPES)
+        names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
+        rows = await self._fetch(FAILED_STEPS, ids=[one.id for one in members], names=names, queues=queues)
+        announced = dict(await self._fetch(ANNOUNCED_CODES, keys=[key for _, _, key, _ in rows if key]))
+        found = {}
+        for member, step, key, code in rows:
+            if announced.get(key) == _TASK_RAISED:  # only the exception of an `exactly_once` body is announced
+                found[member] = Member(member, "DISCARDED", step)
+            elif (code or announced.get(key)) in {REVOKED, "EXPIRED"}:
+                found[member] = Member(member, "CANCELLED", step, is_cancelled=True)
+            else:
+                found[member] = Member(member, FAILED, step)
+        return tuple(found.get(one.id, one) for one in members)
 
     async def _members(self, join: Join, states: list[str]) -> tuple[Member, ...]:
         return tuple(Member(*row) for row in await self._fetch(MEMBERS, id=join.id, run=join.run, states=states))

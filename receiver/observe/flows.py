@@ -113,13 +113,29 @@ def failed_chords(flows: Overview) -> list[str]:
     """Describe the chords that have failed. They are no problems, because Celery tells the application of them."""
     notes = [
         f"The chord {one.chord} has failed, because {held_by(one)}. Its callback {one.name} ({one.callback_id}) runs"
-        " when all members have succeeded. To repair it, run:"
-        f" orbit task retry {_arguments(*(member.task_id or member.id for member in one.held_by))}"
+        f" when all members have succeeded. {_repair_of_chord(one)}"
         for one in flows.failed[:NAMED]
     ]
     if more := _more(flows.failed):
         notes.append(f"Further chords have failed: {more}. To see them, run: receiver outbox list")
     return notes
+
+
+def _repair_of_chord(chord: Flow) -> str:
+    if any(one.is_cancelled for one in chord.held_by):
+        return (
+            "A member that was revoked or has expired cannot run again, so send a new chord. To give this one up, run:"
+            f" receiver outbox discard {_arguments(chord.join.key or '')}"
+        )
+    advice = []
+    if bodies := [one.task_id or one.id for one in chord.held_by if one.state == "DISCARDED"]:
+        advice.append(
+            f"To repeat the exactly_once body of {', '.join(bodies)}, find its delivery with `receiver quarantine list"
+            " --all`, and run `receiver quarantine retry DELIVERY_ID --include-discarded`."
+        )
+    if others := [one.task_id or one.id for one in chord.held_by if one.state != "DISCARDED"]:
+        advice.append(f"To repair it, run: orbit task retry {_arguments(*others)}")
+    return " ".join(advice)
 
 
 def held_by(flow: Flow) -> str:

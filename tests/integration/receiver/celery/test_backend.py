@@ -80,3 +80,10 @@ async def test_a_value_beyond_the_limit_fails_its_task_and_sends_no_step(shop):
     result = await ended(shop, text.s(17 * 1024 * 1024) | echo.si("next"))
     assert "at most 16777216 are allowed" in str(await to_thread(lambda: result.parent.result))
     assert flows.calls == []
+
+
+async def test_a_chord_whose_values_fit_into_no_message_fails_in_orbit_too(shop):
+    result = await to_thread(chord([text.s(9 * 1024 * 1024) for _ in range(2)], gather.s()).apply_async)
+    events = await run_tasks(flows.app, dsn=shop.dsn, raise_errors=False)
+    assert (events[-1].state, events[-1].error_code) == ("FAILED", "CALLBACK_NOT_SENT")
+    assert isinstance(await to_thread(lambda: result.result), ChordError)

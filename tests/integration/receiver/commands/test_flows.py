@@ -12,7 +12,7 @@ from receiver.flows.reading import Flows
 from receiver.testing import run_tasks
 from tests.support.receiver.library import engine_of
 from tests.support.receiver.process import receiver_variables, subscribe
-from tests.support.receiver.waiting_jobs import app, celery, load, report, step
+from tests.support.receiver.waiting_jobs import app, celery, load, load_once, report, step
 
 
 class Desk:
@@ -89,6 +89,27 @@ async def test_a_failed_chord_is_named_but_is_no_problem(desk):
     )
     assert (flow["name"], flow["callback_id"]) == ("waiting.report", result.id)
     assert any(line.endswith("orbit task retry second") for line in (await desk.run("status")).said)
+
+
+@pytest.mark.parametrize(
+    ("how", "state", "command"),
+    [
+        ("revoked", "CANCELLED", "receiver outbox discard"),
+        ("expired", "CANCELLED", "receiver outbox discard"),
+        ("body", "DISCARDED", "--include-discarded"),
+    ],
+)
+async def test_no_retry_is_advised_for_a_member_that_it_cannot_repair(desk, how, state, command):
+    member = (load_once if how == "body" else load).s("broken").set(task_id="member")
+    member.set(expires=-1 if how == "expired" else None)
+    await to_thread(chord([member], report.s() | report.s()).apply_async)
+    if how == "revoked":
+        await to_thread(celery.control.revoke, "member")
+    await desk.work(celery)
+    _, found = await desk.status()
+    ((flow,), (note,)) = found["flows"], found["notes"]
+    assert (flow["name"], flow["held_by"]) == ("waiting.report", {"member": state})
+    assert (command in note, "orbit task retry" in note) == (True, False)
 
 
 async def test_a_lost_chord_is_a_problem_until_it_is_dismissed(desk, credentials):
