@@ -15,6 +15,7 @@ from orbit.runtime.task_logs import id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.app.exactly_once import CELERY_BODIES, versions_in
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (
@@ -101,6 +102,9 @@ class DeliveryHandler:
                         end(those, ending)
                         continue
                     self._report_failures(those, entries, decision, none_applied=self._tally.last_applied == applied)
+                    if isinstance(decision.error, Discarded):
+                        # A worker can die after a body has given up, and before it has told Orbit. No person would.
+                        given_up += [one.delivery_id for one in those if versions_in(one.event) in CELERY_BODIES]
                     end(those, _ending(decision))
             await self._own_retries.discard(given_up)
         except asyncio.CancelledError as error:

@@ -11,6 +11,7 @@ import pytest
 from celery import chain, chord
 
 from receiver.testing import run_tasks
+from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.commands import ran
 from tests.support.receiver.process import ReceiverProcess, message, receiver_variables
@@ -146,6 +147,17 @@ async def test_other_exceptions_wait_for_a_person_whose_discard_reaches_celery(j
     assert (defect.state, type(defect.result).__name__, await said(shop)) == ("FAILURE", "Discarded", [])
     assert len(journal(jobs, "errback")) == 1
     assert len(await shop.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'celery.announce'")) == 1
+
+
+@pytest.mark.long
+async def test_a_worker_finishes_a_discard_that_a_dead_one_has_begun(jobs, variables, shop, platform_dsn):
+    await to_thread(jobs.flaky.delay, "defect", 0, 2)
+    async with working(variables) as worker:
+        (entry,) = await eventually(lambda: quarantined(variables), bool)
+        await shop.sql("UPDATE receiver_quarantine SET discarded_at = UTC_TIMESTAMP(6)")
+        await worker.logged(message("discarded event not stored"))
+        query = "SELECT 1 FROM deliveries WHERE delivery_id = %s AND state = 'DISCARDED'"
+        await eventually(lambda: admin.sql(platform_dsn, query, entry["delivery_id"]), bool, within_s=20)
 
 
 @pytest.mark.long
