@@ -17,6 +17,7 @@ from kombu.exceptions import OperationalError
 from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import InvalidRequest
+from receiver.celery.announcing import CHORD_INCOMPLETE
 from receiver.flows.chords import join_id_of
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations
@@ -179,9 +180,16 @@ async def _under_way(world: FlowsWorld) -> int:
     """Count tasks and results. One statement sees both databases at one moment, because they are on one server."""
     orbit = f"`{world.platform_dsn.database}`.{world.prefix}"
     count = f"""SELECT (SELECT COUNT(*) FROM receiver_outbox WHERE state = 'waiting')
-        + (SELECT COUNT(*) FROM {orbit}tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW'))
+        + (SELECT COUNT(*) FROM {orbit}tasks AS t WHERE NOT {_lacks_members(orbit)}
+            AND state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW'))
         + (SELECT COUNT(*) FROM {orbit}deliveries WHERE state NOT IN ('ACKED', 'DISCARDED'))"""
     return (await sql(world.receiver_dsn, count))[0][0]
+
+
+def _lacks_members(prefix: str) -> str:
+    """Whether the task `t` is that of a chord which a restore has lost. It tries for longer than a run lasts."""
+    code = f"a.error_code = '{CHORD_INCOMPLETE}'"
+    return f"EXISTS (SELECT 1 FROM {prefix}attempts AS a WHERE a.task_id = t.task_id AND {code})"
 
 
 async def _facts(run: FlowsRun, world: FlowsWorld) -> Facts:
@@ -193,12 +201,14 @@ async def _facts(run: FlowsRun, world: FlowsWorld) -> Facts:
     for name, value in await sql(dsn, "SELECT step, value FROM ends WHERE value IS NOT NULL"):
         values[name].append(value)
     columns = f"{STEP}, handler, labels, state, retry_of IS NOT NULL, result->'$.continued' IS NOT NULL"
-    for name, handler, labels, state, by_person, continued in await sql(
-        world.platform_dsn, f"SELECT {columns} FROM {world.prefix}tasks ORDER BY created_at"
+    named = await _named_by_status(world)
+    for name, handler, labels, state, by_person, continued, lacks_members in await sql(
+        world.platform_dsn,
+        f"SELECT {columns}, {_lacks_members(world.prefix)} FROM {world.prefix}tasks AS t ORDER BY created_at",
     ):
         if name is not None:
             tasks[name].append(Task(state, bool(by_person), bool(continued)))
-        elif state != "SUCCEEDED":
+        elif state != "SUCCEEDED" and not (lacks_members and flow_of(json.loads(labels)["id"]).name in named):
             left_over.append(f"{handler} {labels} is {state}")
     ids = [name for flow in run.flows if flow.canvas is not None for name in flow.steps]
     return Facts(
@@ -208,7 +218,7 @@ async def _facts(run: FlowsRun, world: FlowsWorld) -> Facts:
         values=dict(values),
         tasks=dict(tasks),
         celery_states=await asyncio.to_thread(lambda: {name: app.celery.AsyncResult(name).state for name in ids}),
-        named=await _named_by_status(world),
+        named=named,
         replayed=world.ends_taken_back if world.separate else set(),
         left_over=left_over,
     )
