@@ -15,7 +15,7 @@ from tests.support.receiver.celery_flows import alarm, echo, gather
 def sender(monkeypatch, shop):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
     flows.calls.clear()
-    flows.broken.clear()
+    monkeypatch.setattr(flows, "broken", set())
 
 
 async def ended(shop, canvas):
