@@ -72,6 +72,7 @@ if TYPE_CHECKING:
         TaskSummary,
         Uncommitted,
     )
+    from orbit.protocol.http.workers import TaskKind, WorkerList, WorkerRecord
     from orbit.protocol.json.values import Secret
     from orbit.protocol.limits import Limits
     from orbit.protocol.trace import TraceContext
@@ -169,6 +170,7 @@ else:
                 " QueuePage RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription SubscriptionPage"
                 " Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary Uncommitted"
             ),
+            "orbit.protocol.http.workers": "TaskKind WorkerList WorkerRecord",
             "orbit.protocol.json.values": "Secret",
             "orbit.protocol.limits": "Limits",
             "orbit.protocol.trace": "TraceContext",
@@ -308,6 +310,7 @@ __all__ = [
     "TaskCauses",
     "TaskContext",
     "TaskHandle",
+    "TaskKind",
     "TaskNotSucceeded",
     "TaskOutline",
     "TaskPage",
@@ -334,7 +337,9 @@ __all__ = [
     "WorkerFailure",
     "WorkerInterrupted",
     "WorkerLease",
+    "WorkerList",
     "WorkerProtocolError",
+    "WorkerRecord",
     "WorkerRegistration",
     "WorkerResult",
     "WorkerRunner",

@@ -40,6 +40,7 @@ from orbit.protocol.http.tasks import (
     TaskPage,
     TaskState,
 )
+from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.json.values import format_time, new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
@@ -311,6 +312,13 @@ class OrbitClient(ScheduleMethods):
     async def list_queues(self) -> QueuePage:
         """Return the queues that the credential is bound to. Safe to repeat."""
         return await self._http.call("GET", "/v1/queues", QueuePage)
+
+    async def list_workers(self) -> WorkerList:
+        """Return the workers of the credential's queue, and the application's queue names. Safe to repeat.
+
+        A node older than 0.7.0 refuses this as UNSUPPORTED_PROTOCOL.
+        """
+        return await self._http.call("GET", "/v1/workers", WorkerList)
 
     async def pause_queue(self, queue_id: str) -> Queue:
         """Give workers no more tasks from a queue. Tasks that they already have go on. Safe to repeat."""

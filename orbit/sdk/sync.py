@@ -206,6 +206,7 @@ class OrbitClient:
     count_due_tasks = _blocking(_Client.count_due_tasks)
     list_task_causes = _blocking(_Client.list_task_causes)
     list_queues = _blocking(_Client.list_queues)
+    list_workers = _blocking(_Client.list_workers)
     pause_queue = _blocking(_Client.pause_queue)
     resume_queue = _blocking(_Client.resume_queue)
     set_queue_limits = _blocking(_Client.set_queue_limits)

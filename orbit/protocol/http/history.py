@@ -59,6 +59,7 @@ class AttemptRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     concurrency_token: Version | UnsetType = UNSET
     evidence: list[EvidenceRecord] = msgspec.field(default_factory=list)
     evidence_count: int | UnsetType = UNSET
+    worker: str | UnsetType = UNSET
 
     def __repr__(self) -> str:
         return f"AttemptRecord(attempt_id={self.attempt_id!r}, epoch={self.epoch!r}, state={self.state!r})"

@@ -249,6 +249,7 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     cause: str | UnsetType = UNSET
     retried: bool | UnsetType = UNSET
     uncommitted: Uncommitted | UnsetType = UNSET
+    worker: str | UnsetType = UNSET
 
 
 class CancelTask(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -295,6 +296,7 @@ class Queue(Struct, frozen=True, kw_only=True):
     concurrency_limit: int | UnsetType = UNSET
     start_limit: int | UnsetType = UNSET
     start_window_ms: int | UnsetType = UNSET
+    paused_names: list[str] | UnsetType = UNSET
 
 
 class PauseQueue(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 FOUND_MOST: Final = 1000
 WITHOUT_INDEX: Final = 20_000
-"""Until the migration has added the index, and on OceanBase, only so many of the newest tasks are searched."""
+"""Where the index is missing, and on OceanBase, only so many of the newest tasks are searched."""
 
 _IS_CELERY: Final = f"payload_version = '{PAYLOAD_VERSION}'"
 _VERSION_IF_INDEXED: Final = Statement(

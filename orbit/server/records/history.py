@@ -5,7 +5,7 @@ from typing import Final
 from sqlalchemy import ColumnClause, and_, bindparam, func, literal_column, select
 
 from orbit.mysql.statement import compile_statement
-from orbit.server.records.tables import attempts, events, evidence
+from orbit.server.records.tables import attempts, events, evidence, worker_instances
 
 _A: Final = attempts.c
 _E: Final = evidence.c
@@ -28,9 +28,12 @@ SIZES: Final = compile_statement(
     .order_by(_A.epoch)
     .limit(bindparam("page"))
 )
-ATTEMPT_COLUMNS: Final = _A.keys()
+_WORKER: Final = select(worker_instances.c.name).where(worker_instances.c.instance_id == _A.instance_id)
+ATTEMPT_COLUMNS: Final = (*_A.keys(), "worker")
 ATTEMPTS: Final = compile_statement(
-    select(attempts).where(_A.attempt_id.in_(bindparam("attempt_ids", expanding=True))).order_by(_A.epoch)
+    select(attempts, _WORKER.scalar_subquery())
+    .where(_A.attempt_id.in_(bindparam("attempt_ids", expanding=True)))
+    .order_by(_A.epoch)
 )
 _ARRIVED: Final = (
     select(

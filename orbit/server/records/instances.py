@@ -19,8 +19,9 @@ REGISTRATION: Final = compile_statement(
     .with_for_update()
 )
 CLOCK: Final = compile_statement(select(NOW))
+_DESCRIPTION: Final = ("name", "host", "pid", "queue_names")
 REGISTER: Final = compile_statement(
-    insert(worker_instances).values({column.name: bindparam(column.name) for column in worker_instances.c})
+    insert(worker_instances).values({one.name: bindparam(one.name) for one in _I if one.name not in _DESCRIPTION})
 )
 BEGIN_SESSION: Final = compile_statement(
     update(worker_instances)

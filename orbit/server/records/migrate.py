@@ -51,8 +51,6 @@ READ_BUDGET_S: Final = 5.0
 
 FIRST_COMPATIBLE: Final = "0028"
 """The revisions after this one only add. Nodes from before it need exactly their own revision."""
-_ALSO_USABLE: Final = {"0044": "0043"}
-"""For a revision that nodes can do without, the one before it. Such a migration can wait for a quiet hour."""
 
 TABLE_ACCESS_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
@@ -184,8 +182,6 @@ async def check_schema(pool: LanePool) -> None:
         if failure.errno != NO_SUCH_TABLE:
             raise
         found = {}
-    if list(found) == [_ALSO_USABLE.get(head_revision())]:
-        return
     if len(found) != 1 or not all(is_compatible(head_revision(), *row) for row in found.items()):
         raise UnknownSchema(
             f"the database has schema revision {', '.join(found) or 'none'}, but this version needs {head_revision()};"

@@ -7,12 +7,14 @@ from sqlalchemy import bindparam, func, select, update
 from orbit.mysql.statement import Statement, bound, compile_statement, compile_whole, same
 from orbit.server.records.tables import namespaces, queues
 
-_NAMED: Final = select(queues, namespaces.c.name.label("namespace")).join_from(
+_SETTINGS: Final = [column for column in queues.c if column is not queues.c.kinds_by_name]
+_NAMED: Final = select(*_SETTINGS, namespaces.c.name.label("namespace")).join_from(
     queues, namespaces, queues.c.namespace_id == namespaces.c.namespace_id
 )
 COLUMNS: Final = _NAMED.selected_columns.keys()
 READ: Final = compile_statement(_NAMED.where(same(queues, "queue_id")))
 ALL: Final = compile_whole(_NAMED)
+KINDS_BY_NAME: Final = compile_statement(select(queues.c.kinds_by_name).where(same(queues, "queue_id")))
 EXISTS: Final = compile_statement(select(queues.c.queue_id).where(same(queues, "queue_id", "namespace_id")))
 LOCK: Final = compile_statement(
     select(queues.c.namespace_id, func.utc_timestamp(6)).where(same(queues, "queue_id")).with_for_update()

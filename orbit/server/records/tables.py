@@ -73,6 +73,9 @@ queues: Final = Table(
     # Finished tasks are removed after this time. NULL: never.
     Column("retention_days", INTEGER(unsigned=True), nullable=True),
     time_column("created_at"),
+    # An application can divide its tasks into queues of its own, such as Celery's; see `decide.queue_names`. JSON.
+    Column("paused_names", MEDIUMTEXT, nullable=True),
+    Column("kinds_by_name", MEDIUMTEXT, nullable=True),
     UniqueConstraint("namespace_id", "environment", "name", name="uq_queues_name"),
     **OPTIONS,
 )
@@ -337,6 +340,12 @@ worker_instances: Final = Table(
     Column("drain", Boolean, nullable=False),
     time_column("created_at"),
     time_column("updated_at"),
+    # NULL until the worker describes itself, which one of an older release never does.
+    Column("name", String(255), nullable=True),
+    Column("host", String(255), nullable=True),
+    Column("pid", INTEGER(unsigned=True), nullable=True),
+    Column("queue_names", MEDIUMTEXT, nullable=True),  # a JSON list of those that it serves
+    Index("ix_worker_instances_session", "queue_id", "session_until"),
     **OPTIONS,
 )
 concurrency_permits: Final = Table(

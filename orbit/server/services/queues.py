@@ -6,6 +6,7 @@ valid from its COMMIT on. If it is lowered, attempts above it continue.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -85,4 +86,4 @@ async def _read(tx: Transaction, queue_id: str) -> Queue:
     rows = named(sql.COLUMNS, await tx.fetch(sql.READ, {"queue_id": queue_id}))
     if not rows:
         raise not_found("queue")
-    return shown(Queue, rows[0])
+    return shown(Queue, rows[0], paused_names=json.loads(rows[0]["paused_names"] or "[]") or UNSET)

@@ -223,6 +223,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         {"celery_id": "order-17", "tasks": [SUMMARY], "call": {"name": "shop.charge"}},
     ),
     "count_due_tasks": (lambda client: client.count_due_tasks(), "GET", "/v1/due-tasks", None, None, {"kinds": []}),
+    "list_workers": (
+        lambda client: client.list_workers(),
+        "GET",
+        "/v1/workers",
+        None,
+        None,
+        {"workers": [], "queue_names": {}},
+    ),
     "list_queues": (lambda client: client.list_queues(), "GET", "/v1/queues", None, None, {"queues": []}),
     "create_subscription": (
         lambda client: client.create_subscription("key", SUBSCRIBE),

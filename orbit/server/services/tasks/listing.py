@@ -12,7 +12,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.history import AuditEntry, AuditPage, EventPage
 from orbit.protocol.http.tasks import TaskPage, TaskState, TaskSummary, Uncommitted
 from orbit.server.decide.recovery import RETRIED
-from orbit.server.records import audit, causes, due, history, uncommitted
+from orbit.server.records import audit, causes, due, history, uncommitted, workers
 from orbit.server.records import task_reads as sql
 from orbit.server.records.keys import labels_of
 from orbit.server.services.responses import named, page_of, shown
@@ -123,10 +123,14 @@ async def _past(
 
 
 async def summaries(tx: Transaction, rows: list[dict[str, Any]]) -> list[TaskSummary]:
-    """Add to the rows of tasks what other tables know about their ends. Safe to cancel."""
+    """Add to the rows of tasks what other tables know about their ends and their workers. Safe to cancel."""
     endings = await causes.of_tasks(tx, [row["task_id"] for row in rows if _can_have_cause(row)])
     bodies = await uncommitted.of_tasks(tx, [row["task_id"] for row in rows if row["state"] == TaskState.SUCCEEDED])
-    return [_summary(row, endings.get(row["task_id"]), bodies.get(row["task_id"])) for row in rows]
+    names = await workers.names_by_task(tx, [row["task_id"] for row in rows if row["attempt_count"]])
+    return [
+        _summary(row, endings.get(row["task_id"]), bodies.get(row["task_id"]), names.get(row["task_id"]))
+        for row in rows
+    ]
 
 
 def _can_have_cause(row: dict[str, Any]) -> bool:
@@ -134,7 +138,9 @@ def _can_have_cause(row: dict[str, Any]) -> bool:
     return row["state"] in RETRIED or (row["state"] == TaskState.SUCCEEDED and row["attempt_count"] > 1)
 
 
-def _summary(row: dict[str, Any], ending: causes.Ending | None, body: Uncommitted | None) -> TaskSummary:
+def _summary(
+    row: dict[str, Any], ending: causes.Ending | None, body: Uncommitted | None, worker: str | None
+) -> TaskSummary:
     return shown(
         TaskSummary,
         row,
@@ -144,4 +150,5 @@ def _summary(row: dict[str, Any], ending: causes.Ending | None, body: Uncommitte
         cause=UNSET if ending is None else ending.cause or UNSET,
         retried=UNSET if ending is None or row["state"] not in RETRIED else ending.retry is not None,
         uncommitted=body or UNSET,
+        worker=worker or UNSET,
     )

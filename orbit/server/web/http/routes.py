@@ -29,9 +29,11 @@ from orbit.protocol.http.tasks import (
     Subscription,
     SubscriptionPage,
 )
+from orbit.protocol.http.workers import WorkerList
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues, removal
 from orbit.server.services.events import acknowledged, administration, failures, subscriptions
+from orbit.server.services.workers.listing import list_workers
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
@@ -80,6 +82,15 @@ ENDPOINTS: Final = (
         permission=None,
         handler=lambda call: queues.list_queues(call.platform, call.caller),
         response=QueuePage,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/workers",
+        name="listWorkers",
+        summary="List the workers of the credential's queue, and the application's queue names.",
+        permission=Permission.TASKS_READ,
+        handler=lambda call: list_workers(call.platform, call.caller),
+        response=WorkerList,
     ),
     Endpoint(
         method="POST",

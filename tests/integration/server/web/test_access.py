@@ -99,6 +99,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "getCeleryHistory": Asked(query="?id=order-17"),
     "countDueTasks": Asked(),
     "listQueues": Asked(),
+    "listWorkers": Asked(),
     "pauseQueue": Asked(),
     "resumeQueue": Asked(),
     "limitQueue": Asked(body=lambda _: {"concurrency_limit": 7}),
@@ -137,6 +138,7 @@ LISTS: Final = {
     "listTaskCauses",
     "listTasks",
     "listQueues",
+    "listWorkers",
     "listSubscriptions",
     "listSchedules",
 }
