@@ -13,8 +13,6 @@ import click
 import msgspec
 
 from orbit.mysql.lane import Lane
-from orbit.protocol.errors import ErrorCode
-from orbit.protocol.http.replay import READ_MAX
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
@@ -26,7 +24,6 @@ from orbit.sdk import (
     OrbitError,
     Subscription,
     TransportError,
-    new_operation_key,
 )
 from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer
@@ -36,22 +33,22 @@ from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, docu
 from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
 from receiver.consume.run import NOT_AVAILABLE
 from receiver.inbox.body import Body, body_of
-from receiver.inbox.cause import read_cause
-from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
+from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import cause_of
 from receiver.quarantine import resubmission
-from receiver.quarantine.refusal import KEPT, Refusal, different, explain
+from receiver.quarantine.refusal import different, explain
 from receiver.quarantine.retry import retry as apply_again
 from receiver.quarantine.rows import Quarantine, State
-from receiver.restore.deliveries import PAGE, deliveries_in, frozen, tried_deliveries
+from receiver.repair import results
+from receiver.restore.deliveries import deliveries_in, frozen, tried_deliveries
 from receiver.settings import load, load_consume
 from receiver.setup.binding import check_binding
 from receiver.setup.names import names_of
 from receiver.setup.startup import check_again, check_at_start
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
@@ -153,7 +150,9 @@ async def _store(
         later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
         await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
         if earlier:
-            await ask_orbit(partial(_note_replayed, stored=earlier), "Orbit has not recorded the replayed events")
+            await ask_orbit(
+                partial(results.note_replayed, stored=earlier), "Orbit has not recorded the replayed events"
+            )
     if stored != set(chosen):
         raise SystemExit(FAILURE)
 
@@ -232,7 +231,7 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
     async with OrbitClient(settings.url, settings.credentials) as client:
         listed = await deliveries_in(client, settings.subscription_id, DeliveryState.EXPIRED) if everything else []
         chosen = delivery_ids or [one.delivery_id for one in listed]
-        granted = await _grant(client, chosen, attempts)
+        granted = await results.grant(client, chosen, attempts)
     write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
 
@@ -249,56 +248,25 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         return None
 
 
-async def _note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
-    """Tell Orbit that these events from before the subscription are now stored.
-
-    They had no delivery, so the quarantine uses their event ids as delivery ids.
-    """
-    for start in range(0, len(stored), READ_MAX):
-        await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
-
-
 async def _redeliver(
     client: OrbitClient, subscription_id: str, attempts: int, wanted: Callable[[DeliveryRecord], bool]
 ) -> tuple[int, int]:
-    """Have Orbit send the `wanted` failed deliveries again.
-
-    Return how many were waiting, and how many had expired. Orbit retries waiting deliveries by cause, so all others
-    with the same cause become due too. Expired deliveries get `attempts` new attempts.
-    """
+    """Have Orbit send the `wanted` failed deliveries again. Return how many were waiting, and how many had expired."""
     chosen = [one for one in await tried_deliveries(client, subscription_id) if wanted(one)]
-    expired = [one.delivery_id for one in chosen if one.state is DeliveryState.EXPIRED]
-    causes = {one.cause for one in chosen if one.cause and one.state is not DeliveryState.EXPIRED}
-    # These come first, because they need no more than the credential of a receiver.
-    waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
-    return waiting, await _grant(client, expired, attempts)
-
-
-async def _grant(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
-    refused = await _change_each(lambda one: client.grant(new_operation_key(), one, attempts), delivery_ids)
-    return len(delivery_ids) - len(refused)
+    return await results.redeliver(client, subscription_id, chosen, attempts)
 
 
 async def _discard_copies(
     client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Collection[str], cause: str | None
 ) -> list[str]:
-    """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids.
-
-    A delivery without a row in the quarantine gets one first. A discard in Orbit alone would not be enough: it holds
-    for one subscription, and is lost if Orbit is restored.
-    """
+    """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
     discarded = await rows.discarded()
     chosen = {
         one.delivery_id: one
         for one in await tried_deliveries(client, subscription_id)
         if one.delivery_id in delivery_ids or (cause is not None and cause_of(one, discarded) == cause)
     }
-    without = {chosen[one].event_id: chosen[one] for one in chosen.keys() - await rows.states(chosen)}
-    async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
-        said = without[event.event_id].cause or "Orbit has no cause"
-        reason = next((one for one in KEPT if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
-        refused = Refusal.of(without[event.event_id].delivery_id, event, reason, Exception(said))
-        await rows.keep(refused, even_if_full=True)
+    await results.add_missing_rows(client, subscription_id, rows, chosen.values())
     await rows.discard(*chosen)
     return list(chosen)
 
@@ -309,37 +277,11 @@ async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: 
         async with OrbitClient(settings.url, settings.credentials) as client:
             for pause_s in (0, *[1] * HELD_S):
                 await asyncio.sleep(pause_s)
-                # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
-                held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
-                stored = _with(State.STORED, await rows.states(held))  # these end with their acknowledgement
-                if not (delivery_ids := sorted(set(held).difference(stored))):
+                if not (delivery_ids := await results.discard_in_orbit(client, rows, delivery_ids)):
                     return None
     except OrbitError as error:
         return f"Orbit has not discarded all deliveries: {sentence(error)}; {LATER}"
     return f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {LATER}"
-
-
-async def _change_each(
-    change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, done: ErrorCode | None = None
-) -> list[str]:
-    """Call `change` for each delivery, and return the ids that Orbit refuses because of their state.
-
-    The error code `done` counts as success.
-    """
-    refused = []
-
-    async def one(delivery_id: str) -> None:
-        try:
-            await change(delivery_id)
-        except HTTPError as error:
-            if error.code == ErrorCode.STATE_CONFLICT:
-                refused.append(delivery_id)
-            elif done is None or error.code != done:
-                raise
-
-    for start in range(0, len(delivery_ids), PAGE):
-        await asyncio.gather(*map(one, delivery_ids[start : start + PAGE]))
-    return refused
 
 
 async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, str]:
@@ -368,9 +310,12 @@ def _unknown(delivery_id: str) -> str:
 
 
 def _members(entry: Entry) -> Members:
-    """Return the fields that are printed for a row of the quarantine, leaving out those that are None."""
+    """Return the fields that are printed for a row of the quarantine, leaving out those that are None.
+
+    The message of an exception is left out too, because it can have the user's data, as the event can.
+    """
     return {
         name: word(format_time(value) if isinstance(value, datetime) else str(value))
         for name, value in entry._asdict().items()
-        if value is not None
+        if value is not None and name != "message"
     }

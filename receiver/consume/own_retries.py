@@ -16,7 +16,7 @@ from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.inbox.decision import retry_delay
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import Refusal
+from receiver.quarantine.refusal import GIVEN_UP, Refusal
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
@@ -40,7 +40,7 @@ class OwnRetries:
     async def ending(self, delivery: Delivery, answer: Retrying | GivingUp) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it."""
         event, error = delivery.event, answer.error
-        failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, "the task has given up", error)
+        failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, GIVEN_UP, error)
         about = {"event_id": event.event_id, "key": event.key, "handler": event.handler, "attempt": delivery.attempt}
         if isinstance(answer, Retrying):
             _log.info("task will be tried again", **about, delay_s=answer.delay_s, reason=failure.signature)

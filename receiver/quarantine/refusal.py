@@ -5,12 +5,14 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass, field
+from traceback import TracebackException
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_key
+from receiver.app.exactly_once import CELERY_BODIES, versions_in
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 
 if TYPE_CHECKING:
@@ -20,6 +22,9 @@ KEPT: Final = frozenset({Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outco
 """The outcomes after which an event is kept."""
 
 DETAIL_LENGTH: Final = 500
+GIVEN_UP: Final = "the task has given up"
+"""The end of the detail of a body that has failed for good by its own rules. Stored rows have it."""
+
 _NAMES: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
 
 
@@ -30,6 +35,8 @@ class Refusal:
     `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
     digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
     digest from the database.
+
+    `message` is that of the exception of a Celery task's body. It can have the user's data, so it is never logged.
     """
 
     delivery_id: str
@@ -42,6 +49,7 @@ class Refusal:
     recorded_sha256: str | None = None
     key: str | None = None
     handler: str | None = None
+    message: str | None = field(default=None, repr=False)
 
     @classmethod
     def of(cls, delivery_id: str, event: Event | str, reason: Outcome, error: Exception) -> Self:
@@ -63,7 +71,38 @@ class Refusal:
             recorded_sha256=error.recorded_sha256 if isinstance(error, EventConflict) else None,
             key=key,
             handler=handler,
+            message=None if isinstance(event, str) else _message_of(event, error),
         )
+
+    @property
+    def stored_detail(self) -> str:
+        """The text for the column `detail`. The message follows the first line, as far as there is room."""
+        first_line = self.detail.replace("\n", " ")
+        return (f"{first_line}\n{self.message}" if self.message else first_line)[:DETAIL_LENGTH]
+
+
+def split_detail(stored: str) -> tuple[str, str | None]:
+    """Return the detail and the message in a `stored_detail`."""
+    detail, _, message = stored.partition("\n")
+    return detail, message or None
+
+
+def cause_in(reason: Outcome, detail: str) -> str:
+    """Return the cause of a refusal as Orbit has it for a delivery; see `receiver.inbox.cause`."""
+    if reason is not Outcome.HANDLER_FAILED:
+        return reason.value
+    signature = detail.removeprefix(f"{reason}: ")  # a row that was copied from Orbit has the whole cause
+    return f"{reason}: {signature.partition(': ')[0]}"
+
+
+def _message_of(event: Event, error: Exception) -> str | None:
+    """Only for Celery, because Orbit also keeps the messages of its ordinary tasks, and those of no others."""
+    if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
+        return None
+    if versions_in(event) not in CELERY_BODIES:
+        return None
+    text = str(TracebackException(type(error.error), error.error, None, limit=0))  # it survives a broken `__str__`
+    return text[:DETAIL_LENGTH].encode(errors="backslashreplace").decode() or None
 
 
 def explain(error: Exception) -> str:

@@ -4,6 +4,11 @@ An event counts as stored when the inbox has it with the same digest. So nothing
 again and was stored. The receiver's account cannot delete rows. When the table is full, a new event takes the row of an
 event that is stored. The row of a discarded event is the record of that decision, so it stays and does not count.
 Such rows can be many, so the queries skip them with the indexes `by_state` and `by_event`, if the table has these.
+
+A row also holds a person's request that a worker tries its event again. An open row then has `times_seen = 0`. A
+discarded row has the largest `discarded_at` instead. So it stays discarded for deliveries, replays and older releases,
+no retention removes it, and `by_state` finds it among any number of others. The worker that takes a request sets
+`last_seen_at` to the end of its lease. The next refusal ends the request, and so does a discard.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -26,10 +31,10 @@ from receiver.inbox.access import Rows, if_migrated, sql
 from receiver.inbox.outcome import Outcome
 from receiver.outbox.activity import note_write
 from receiver.quarantine.notice import named_insert, notice_of
-from receiver.quarantine.refusal import names_in
+from receiver.quarantine.refusal import GIVEN_UP, cause_in, names_in, split_detail
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Collection, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -52,10 +57,21 @@ _IS_STORED: Final = (
 )
 _WAITS: Final = f"{_MINE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
+_REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
+_OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
+_DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
+_IS_REQUESTED: Final = f"({_OPEN_REQUEST} OR {_DISCARDED_REQUEST})"
+_IS_FREE: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
+_DISCARDED_AGAIN: Final = (
+    f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
+)
+_NO_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
+# An older release leaves `times_seen = 0` when it discards a row.
+_TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
 # Members are sorted, so `handler` and `key` are in the beginning of the text, before all that contains the user's data.
 _HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
-    f"q.delivery_id, q.reason, {_STATE}, q.times_seen, q.last_seen_at, q.event_id, q.task_id, q.detail,"
+    f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
     f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_HEAD}"
 )
 # These are the rows that are not discarded, those that were discarded last, and those of one delivery or event.
@@ -69,8 +85,8 @@ _FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_
 
 _AGAIN: Final = sql(
     "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
-    " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6)"
-    f" {_ONE} AND event_sha256 = $event_sha256"
+    " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
+    f" {_DISCARDED_AGAIN} {_ONE} AND event_sha256 = $event_sha256"
 )
 _COUNT: Final = sql(f"SELECT COUNT(*) {_MINE} AND discarded_at IS NULL")
 _FINISHED: Final = sql(
@@ -87,7 +103,7 @@ _ADD: Final = Statement(
     f"INSERT INTO receiver_quarantine ({', '.join((*_KEY, *_VALUES))}, times_seen, first_seen_at, last_seen_at)"
     f" VALUES ({', '.join(['%s'] * len((*_KEY, *_VALUES)))}, 1, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUES)},"
-    " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at",
+    f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_DISCARDED_AGAIN}",
     (*_KEY, *_VALUES),
 )
 _LIST: Final = sql(f"SELECT {_COLUMNS} {_RECENT} {_FIRST}")
@@ -98,9 +114,23 @@ _ABOUT: Final = sql(
 )
 _READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_ONE}")
 _DISCARD: Final = sql(
-    "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
+    f"UPDATE receiver_quarantine SET {_NO_REQUEST},"
+    f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
+_REQUEST: Final = sql(
+    "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
+    f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
+)
+_REQUESTS: Final = sql(
+    "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
+    f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_FREE} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
+)
+_TAKE_REQUEST: Final = sql(
+    "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
+    f" {_ONE} AND {_IS_REQUESTED} AND {_IS_FREE}"
+)
+_END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_NO_REQUEST}, {_DISCARDED_AGAIN} {_ONE}")
 _BODY_MARK: Final = f'"{exactly_once.MARK}":'
 _BODIES: Final = sql(f"SELECT delivery_id {_WAITS} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 _UNSTORED: Final = sql(f"SELECT {_COLUMNS} {_MINE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}")
@@ -142,7 +172,8 @@ class State(StrEnum):
 class Entry(NamedTuple):
     """A quarantine row without the event's text. The fields are in the order in which they are printed.
 
-    The `recorded_` fields describe the stored event with which the refused one conflicts.
+    The `recorded_` fields describe the stored event with which the refused one conflicts. `times_seen` is 0 while a
+    retry is requested. `message` is that of a `Refusal`: only a page that shows the task's arguments may show it.
     """
 
     delivery_id: str
@@ -159,6 +190,22 @@ class Entry(NamedTuple):
     recorded_sha256: str | None
     key: str | None
     handler: str | None
+    message: str | None = None
+
+    @property
+    def is_retry_requested(self) -> bool:
+        """Whether a worker will try the event again because a person has asked for it. It may be discarded."""
+        return self.times_seen == 0 and self.state is not State.STORED
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether the event is for a body that has failed for good by its own rules."""
+        return self.detail.endswith(GIVEN_UP)
+
+    @property
+    def cause(self) -> str:
+        """The cause of the last refusal, in the form that Orbit has for a delivery."""
+        return cause_in(self.reason, self.detail)
 
 
 class Quarantine:
@@ -170,7 +217,8 @@ class Quarantine:
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str) -> None:
         self._lane = lane
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._fetch = Rows(lane, self._scope, CALL_S).fetch
+        self._rows = Rows(lane, self._scope, CALL_S)
+        self._fetch = self._rows.fetch
 
     async def keep(self, refused: Refusal, *, even_if_full: bool = False) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
@@ -183,7 +231,7 @@ class Quarantine:
                 other = (None, None) if row is None else (row[0], row[1])
             said = {
                 "reason": refused.reason.value,
-                "detail": refused.detail,
+                "detail": refused.stored_detail,
                 "event_sha256": refused.sha256,
                 "recorded_event_id": other[0],
                 "recorded_sha256": other[1],
@@ -248,7 +296,7 @@ class Quarantine:
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(OPEN_IDS, self._scope), budget_s=budget_s)}
 
     async def discard(self, *delivery_ids: str) -> None:
-        """Mark events as not needed. If one is for a body of Celery, announce its failure."""
+        """Mark events as not needed, and end their requests. If one is for a body of Celery, announce its failure."""
         if not delivery_ids:
             return
         for (delivery_id,) in await self._fetch(_BODIES, ids=list(delivery_ids), mark=_BODY_MARK):
@@ -279,6 +327,36 @@ class Quarantine:
         await self._lane.run(work, budget_s=CALL_S)
         note_write()
 
+    async def request_retry(self, delivery_ids: Collection[str]) -> None:
+        """Ask the workers to try these events once more. A request that is not carried out yet stays one request."""
+        if delivery_ids:
+            await self._change(_REQUEST, ids=list(delivery_ids))
+
+    async def requests(self) -> AsyncIterator[str]:
+        """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
+        async for page in self._rows.pages(_REQUESTS, MOST):
+            for (delivery_id,) in page:
+                yield delivery_id
+
+    async def take_request(
+        self, delivery_id: str, lease_s: int, check: Callable[[Transaction], Awaitable[object]]
+    ) -> bool:
+        """Keep a request from other workers for a time. Return False if it is taken or over.
+
+        `check` runs at the end of the transaction, and can refuse it.
+        """
+
+        async def work(tx: Transaction) -> bool:
+            taken = await tx.execute(_TAKE_REQUEST, {**self._scope, "delivery_id": delivery_id, "lease_s": lease_s})
+            await check(tx)
+            return bool(taken.rowcount)
+
+        return await self._lane.run(work, budget_s=CALL_S)
+
+    async def end_request(self, delivery_id: str) -> None:
+        """Record that a request is carried out. After a refusal, `keep` does that."""
+        await self._change(_END_REQUEST, delivery_id=delivery_id)
+
     async def accept(self, delivery_id: str, sha256: str) -> None:
         """Replace an entry's digest with the digest of the event in the inbox, so that the entry counts as stored.
 
@@ -292,5 +370,6 @@ class Quarantine:
 
 def _entry(row: tuple[Any, ...]) -> Entry:
     *_, key, handler = names_in(row[-1].rstrip(",") + "}")
-    entry = Entry._make((*row[:-1], key, handler))
-    return entry._replace(state=State(entry.state), reason=Outcome(entry.reason))
+    entry = Entry._make((*row[:-1], key, handler, None))
+    detail, message = split_detail(entry.detail)
+    return entry._replace(state=State(entry.state), reason=Outcome(entry.reason), detail=detail, message=message)

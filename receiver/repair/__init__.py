@@ -1,4 +1,4 @@
-"""Work on what is already stored: reprocess, verify and prune."""
+"""Work on what is already stored: reprocess, verify and prune. `results` retries or discards what cannot be stored."""
 
 
 class RepairRefused(Exception):

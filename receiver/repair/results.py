@@ -1,0 +1,188 @@
+"""Retry or discard results that cannot be stored, for the buttons of a page and for `receiver quarantine`.
+
+Nothing here runs a handler, so any process can call it. All functions raise OrbitError and DatabaseError, and are safe
+to cancel.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from orbit.protocol.errors import ErrorCode
+from orbit.protocol.http.replay import READ_MAX
+from orbit.sdk import DeliveryState, HTTPError, new_operation_key
+from receiver.inbox.attempts import RETRYING
+from receiver.inbox.cause import read_cause
+from receiver.inbox.outcome import Outcome
+from receiver.quarantine.refusal import KEPT, Refusal
+from receiver.quarantine.rows import State
+from receiver.restore.deliveries import IDS, PAGE, frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Sequence
+
+    from orbit.sdk import DeliveryRecord, OrbitClient
+    from receiver.quarantine.rows import Quarantine
+
+
+async def retry_results(
+    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Sequence[str]
+) -> set[str]:
+    """Have a worker try each of these results once more, also a discarded one. Safe to repeat.
+
+    Return the deliveries whose results will be tried, or are stored. One that waits for the countdown of its own task
+    is left alone.
+
+    Orbit delivers those that are due or have expired. For all others, the quarantine gets a request, because Orbit
+    could only hurry all deliveries of a cause together, and never delivers a discarded or acknowledged one.
+    """
+    deliveries = await find_deliveries(client, subscription_id, delivery_ids)
+    states = await rows.states(delivery_ids)
+    discarded = _with(State.DISCARDED, states)
+    failed = [one for one in deliveries if _has_failed(one) and one.delivery_id not in discarded]
+    counting_down = {one.delivery_id for one in deliveries if _counts_down(one)} - discarded
+
+    expired = {one.delivery_id: one for one in failed if one.state is DeliveryState.EXPIRED}
+    refused = await _change_each(lambda one: _grant_one_more(client, expired[one]), list(expired))
+    due = _in_state(DeliveryState.PENDING, failed) | (expired.keys() - refused)
+
+    await add_missing_rows(client, subscription_id, rows, [one for one in failed if one.delivery_id not in due])
+    states = await rows.states(delivery_ids)
+    # A receiver would copy these discards from Orbit a moment later, and so withdraw the request.
+    await rows.discard(*(_in_state(DeliveryState.DISCARDED, failed) & _with(State.OPEN, states)))
+    stored = _with(State.STORED, states) | (_in_state(DeliveryState.ACKED, deliveries) - states.keys())
+    requested = states.keys() - stored - due - counting_down
+    await rows.request_retry(requested)
+    return stored | due | requested
+
+
+async def discard_results(
+    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Sequence[str]
+) -> set[str]:
+    """Give up these results, and return the deliveries of those that will not be stored. Safe to repeat.
+
+    This does not wait for a delivery that a receiver is trying at this moment. The mark in the quarantine holds all the
+    same, and Orbit then lists the delivery with the cause `discarded`, until its discard is repeated. For the body of a
+    Celery task, a worker does that.
+    """
+    deliveries = await find_deliveries(client, subscription_id, delivery_ids)
+    tried = [one for one in deliveries if _has_failed(one) or _counts_down(one)]
+    await add_missing_rows(client, subscription_id, rows, tried)
+    await rows.discard(*delivery_ids)
+    live = {one.delivery_id for one in tried} - _in_state(DeliveryState.DISCARDED, tried)
+    held = await discard_in_orbit(client, rows, sorted(live))
+    states = await rows.states(delivery_ids)
+    invalid = {one.delivery_id for one in tried} - states.keys()  # these cannot get a row
+    return _with(State.DISCARDED, states) | invalid.difference(held)
+
+
+async def find_deliveries(
+    client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
+) -> list[DeliveryRecord]:
+    """Return those of the deliveries that Orbit has."""
+    ask = partial(client.list_deliveries, subscription_id, limit=IDS)
+    pages = [await ask(ids=delivery_ids[start : start + IDS]) for start in range(0, len(delivery_ids), IDS)]
+    return [one for page in pages for one in page.deliveries]
+
+
+async def add_missing_rows(
+    client: OrbitClient, subscription_id: str, rows: Quarantine, deliveries: Collection[DeliveryRecord]
+) -> None:
+    """Copy the events of failed deliveries into the quarantine, if it lacks them because it was full or was restored.
+
+    A discard needs the row too: in Orbit alone, it holds for one subscription, and is lost if Orbit is restored.
+    """
+    known = await rows.states([one.delivery_id for one in deliveries])
+    without = {one.event_id: one for one in deliveries if one.delivery_id not in known}
+    async for event in frozen(client, subscription_id, list(without)):  # an invalid one cannot be stored anyway
+        said = without[event.event_id].cause or "Orbit has no cause"
+        reason = next((one for one in KEPT if one == read_cause(said).outcome), Outcome.UNAVAILABLE)
+        refused = Refusal.of(without[event.event_id].delivery_id, event, reason, Exception(said))
+        await rows.keep(refused, even_if_full=True)
+
+
+async def discard_in_orbit(client: OrbitClient, rows: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
+    """Discard in Orbit what the quarantine has already discarded. Return the deliveries that a receiver has now."""
+    # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
+    held = await _change_each(client.discard_delivery, delivery_ids, done=ErrorCode.NOT_FOUND)
+    stored = _with(State.STORED, await rows.states(held))  # these end with their acknowledgement
+    return sorted(set(held) - stored)
+
+
+async def redeliver(
+    client: OrbitClient, subscription_id: str, deliveries: Collection[DeliveryRecord], attempts: int
+) -> tuple[int, int]:
+    """Have Orbit send failed deliveries again.
+
+    Return how many were waiting, and how many had expired. Orbit retries waiting deliveries by cause, so all others
+    with the same cause become due too. Expired deliveries get `attempts` new attempts.
+    """
+    expired = [one.delivery_id for one in deliveries if one.state is DeliveryState.EXPIRED]
+    causes = {one.cause for one in deliveries if one.cause and one.state is not DeliveryState.EXPIRED}
+    # These come first, because they need no more than the credential of a receiver.
+    waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
+    return waiting, await grant(client, expired, attempts)
+
+
+async def grant(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
+    """Give deliveries more attempts. Return their number, without those that are acknowledged or discarded."""
+    refused = await _change_each(lambda one: client.grant(new_operation_key(), one, attempts), delivery_ids)
+    return len(delivery_ids) - len(refused)
+
+
+async def note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
+    """Tell Orbit that these events from before the subscription are now stored.
+
+    They had no delivery, so the quarantine uses their event ids as delivery ids.
+    """
+    for start in range(0, len(stored), READ_MAX):
+        await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
+
+
+async def _grant_one_more(client: OrbitClient, delivery: DeliveryRecord) -> None:
+    """Two callers that have seen the same expiry use the same key, so they add one attempt together."""
+    await client.grant(f"retry:{delivery.delivery_id}:{delivery.attempt_budget}", delivery.delivery_id, 1)
+
+
+async def _change_each(
+    change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, done: ErrorCode | None = None
+) -> list[str]:
+    """Call `change` for each delivery, and return the ids that Orbit refuses because of their state.
+
+    The error code `done` counts as success.
+    """
+    refused = []
+
+    async def one(delivery_id: str) -> None:
+        try:
+            await change(delivery_id)
+        except HTTPError as error:
+            if error.code == ErrorCode.STATE_CONFLICT:
+                refused.append(delivery_id)
+            elif done is None or error.code != done:
+                raise
+
+    for start in range(0, len(delivery_ids), PAGE):
+        await asyncio.gather(*map(one, delivery_ids[start : start + PAGE]))
+    return refused
+
+
+def _counts_down(delivery: DeliveryRecord) -> bool:
+    return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
+
+
+def _has_failed(delivery: DeliveryRecord) -> bool:
+    """Whether a delivery was sent and not acknowledged. A delivery has an epoch from its first lease on."""
+    if delivery.state in {DeliveryState.EXPIRED, DeliveryState.DISCARDED}:
+        return True
+    return bool(delivery.epoch) and delivery.state is not DeliveryState.ACKED and not _counts_down(delivery)
+
+
+def _in_state(state: DeliveryState, deliveries: Collection[DeliveryRecord]) -> set[str]:
+    return {one.delivery_id for one in deliveries if one.state is state}
+
+
+def _with(state: State, states: dict[str, State]) -> set[str]:
+    return {delivery_id for delivery_id, found in states.items() if found is state}
